@@ -21,7 +21,7 @@ replica:
   address: ""
   # Required: an existing Secret with replica-tls.key. The first voting key, replica.key, never goes into a Secret.
   secret: ""
-  # TOML tables that are appended to replica.toml: [log], [settings], [limits], [storage].
+  # TOML tables that are appended to replica.toml: [log], [settings], [limits], [storage], [addresses].
   config: ""
   # The whole state must fit in memory, so there is no default limit.
   resources:

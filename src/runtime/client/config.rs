@@ -3,7 +3,9 @@
 use quorate_config::keys::{KeyError, KeyFiles, Keys};
 use quorate_config::parse::{ConfigKind, parse};
 use quorate_config::text::{RawSpan, table};
-use quorate_config::{ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong};
+use quorate_config::{
+    AddressTable, ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong,
+};
 use quorate_core::types::ClientId;
 use quorate_net::Directory;
 use quorate_session::ClientSettings;
@@ -42,6 +44,8 @@ struct RawClient {
     tls_key: PathBuf,
     #[serde(default)]
     insecure_key_permissions: bool,
+    #[serde(default)]
+    addresses: AddressTable,
     #[serde(default)]
     settings: RawSettings,
 }
@@ -85,7 +89,8 @@ impl ClientConfig {
         let cluster_path = beside(path, &raw.cluster);
         let cluster = ClusterFile::load_pinned(&cluster_path, path, &raw.cluster_id)?;
         let (cluster, followed_path) = own.follow(cluster, &cluster_path)?;
-        let directory = Arc::new(cluster.directory_of(&cluster_path)?);
+        let overrides = raw.addresses.checked(path)?;
+        let directory = Arc::new(cluster.directory_of(&cluster_path)?.with_overrides(overrides));
         Ok(ClientConfig {
             path: path.to_path_buf(),
             cluster,
@@ -104,7 +109,7 @@ impl ClientConfig {
         let raw: RawClient = parse(ConfigKind::Client, path, &read(path)?)?;
         let is_same_cluster = beside(path, &raw.cluster) == self.cluster_path
             && raw.cluster_id.parse() == Ok(self.directory.cluster());
-        if !is_same_cluster {
+        if !is_same_cluster || raw.addresses.checked(path)? != *self.directory.overrides() {
             return ClientConfig::load(path);
         }
         Ok(ClientConfig {

@@ -11,6 +11,7 @@
 //! spelling mistakes. [`init()`] writes all files of a trial cluster; [`founding`] creates a
 //! cluster of several parties.
 
+mod addresses;
 pub mod base_file;
 pub mod cluster;
 mod follower;
@@ -31,6 +32,7 @@ pub mod text;
 pub mod volume;
 mod warning;
 
+pub use addresses::AddressTable;
 pub use cluster::ClusterFile;
 pub use follower::{FileFollower, FollowError, InstallError, install_epochs};
 pub use grant::{AccessGrant, GrantError, unescape};

@@ -1,7 +1,7 @@
 //! The members of a cluster: their TLS keys, and the addresses of replicas.
 //!
 //! Every key comes from the genesis, a verified epoch proof or the agreed state (EP-9). A cluster
-//! file adds only addresses.
+//! file and the local configuration add only addresses.
 
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey};
 use quorate_core::name::Name;
@@ -58,6 +58,8 @@ pub struct Directory {
     name: String,
     /// The addresses of the first replicas in the cluster file, in the order of IDs.
     first_addresses: Vec<String>,
+    /// The addresses that the local operator has set. They precede all others.
+    overrides: BTreeMap<ReplicaId, String>,
     /// Whether the local replica may not have executed the latest changes again since its start.
     is_outdated: AtomicBool,
     replicas: RwLock<Replicas>,
@@ -131,12 +133,26 @@ impl Directory {
             cluster,
             name,
             first_addresses,
+            overrides: BTreeMap::new(),
             is_outdated: AtomicBool::new(false),
             replicas: RwLock::new(Replicas::default()),
             clients,
         };
         directory.set_replicas(latest.members.iter().map(Member::contact), &latest);
         Ok(directory)
+    }
+
+    /// Uses these addresses in all epochs. A wrong one can only make its replica unreachable,
+    /// because whoever answers there must have that replica's TLS key.
+    pub fn with_overrides(mut self, overrides: BTreeMap<ReplicaId, String>) -> Directory {
+        self.overrides = overrides;
+        let latest = self.genesis.latest_epoch();
+        self.set_replicas(latest.members.iter().map(Member::contact), &latest);
+        self
+    }
+
+    pub fn overrides(&self) -> &BTreeMap<ReplicaId, String> {
+        &self.overrides
     }
 
     /// Sets whether keys may be missing only because the local replica has just started (CM-7).
@@ -156,7 +172,9 @@ impl Directory {
         epoch: &ActiveEpoch,
     ) {
         let with_address = |Contact { id, identity, address }: Contact<'_>| {
-            let address = if address.is_empty() {
+            let address = if let Some(local) = self.overrides.get(&id) {
+                local.clone()
+            } else if address.is_empty() {
                 self.first_addresses.get(usize::from(id.0)).cloned().unwrap_or_default()
             } else {
                 String::from_utf8_lossy(address).into_owned()

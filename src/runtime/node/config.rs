@@ -3,7 +3,9 @@
 use quorate_config::keys::{KeyError, KeyFiles, ReplicaKeys};
 use quorate_config::parse::{ConfigKind, parse};
 use quorate_config::text::{RawSize, RawSpan, table};
-use quorate_config::{ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong};
+use quorate_config::{
+    AddressTable, ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong,
+};
 use quorate_core::types::{ReplicaId, Span};
 use quorate_net::{ConnectionLimits, Directory};
 use quorate_replica::ReplicaSettings;
@@ -141,6 +143,8 @@ struct RawReplica {
     #[serde(default)]
     log: RawLog,
     #[serde(default)]
+    addresses: AddressTable,
+    #[serde(default)]
     settings: RawSettings,
     #[serde(default)]
     limits: RawLimits,
@@ -196,7 +200,8 @@ impl ReplicaConfig {
         let cluster_path = beside(path, &raw.cluster);
         let cluster = ClusterFile::load_pinned(&cluster_path, path, &raw.cluster_id)?;
         let (cluster, followed_path) = own.follow(cluster, &cluster_path)?;
-        let directory = Arc::new(cluster.directory_of(&cluster_path)?);
+        let overrides = raw.addresses.checked(path)?;
+        let directory = Arc::new(cluster.directory_of(&cluster_path)?.with_overrides(overrides));
         let id = ReplicaId(raw.id);
         let listed = directory.address_of(id).or_else(|| directory.founder_address(id));
         let Some(address) = listed.or(raw.address) else {

@@ -1,7 +1,8 @@
 //! What a process believes of its cluster file (EP-9).
 
 use crate::support::{
-    Cluster, TEST_TIMEOUT, expect_exit, frequent_checkpoints, start_processes, until,
+    Cluster, TEST_TIMEOUT, expect_exit, frequent_checkpoints, replace_in_file, start_processes,
+    until,
 };
 use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, FileFollower, keys};
@@ -10,7 +11,7 @@ use quorate_core::types::{Epoch, ReplicaId};
 use quorate_core::wire;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::{
-    ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Parameters,
+    ActiveEpoch, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Member, Parameters,
     Verified, version,
 };
 use quorate_state::state::system_key;
@@ -272,6 +273,33 @@ async fn backups_of_an_ended_epoch_are_marked() {
     assert!(restored.contains("the cluster file proves that an epoch began"), "{restored}");
     for shown in [restored, run("ledger verify ledger"), run("snapshot verify snapshot")] {
         assert!(shown.contains("ENDED") && !shown.contains("were decided"), "{shown}");
+    }
+}
+
+#[test]
+fn local_address_overrides_that_of_any_epoch() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let layout = &cluster.layout;
+    let move_two = |next: &mut Configuration| {
+        next.members.0[2].address = "proven:2".into();
+        next.members.0[3].address = "proven:3".into();
+    };
+    let chain = Chain::of(&cluster).extend(&cluster, move_two);
+    let epoch = Arc::clone(&chain.latest);
+    chain.save(&cluster);
+    for path in [&layout.replicas[3], &layout.clients[0]] {
+        replace_in_file(path, "[settings]", "[addresses]\n3 = \"local:3\"\n[settings]");
+    }
+    let replica = cluster.config(3);
+    assert_eq!(replica.address, "local:3");
+    let client = cluster.client_config(0);
+    let sibling = client.load_sibling(&layout.clients[1]).expect("a valid file");
+    assert_eq!(sibling.directory.addresses()[3], "proven:3");
+    for directory in [replica.directory, client.directory] {
+        assert_eq!(directory.addresses()[2..], ["proven:2", "local:3"]);
+        // A running process does this whenever it learns of the members.
+        directory.set_replicas(epoch.members.iter().map(Member::contact), &epoch);
+        assert_eq!(directory.addresses()[2..], ["proven:2", "local:3"]);
     }
 }
 

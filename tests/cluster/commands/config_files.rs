@@ -191,6 +191,8 @@ fn invalid_replica_or_client_file_is_refused_with_an_explanation() {
         ("[limits]", "[limits]\nmax_client_connections_per_second = 0", "greater than 0"),
         ("[settings]", "[settings]\nterm = \"0s\"", "greater than 0"),
         ("[storage]", "[testing]\nsegment_bytes = 1", "from 65536"),
+        ("[storage]", "[addresses]\ncora = \"host:1\"", "is not a replica's id"),
+        ("[storage]", "[addresses]\n2 = \"host\"", "is not an address"),
         ("# format = \"text\"", "format = \"prose\"", "unknown variant"),
     ];
     let path = &layout.replicas[0];
