@@ -5,7 +5,8 @@ use super::consequences::writes_outside;
 use quorate_core::name::Name;
 use quorate_core::wire::Blob;
 use quorate_message::describe::{self, quote};
-use quorate_message::{Change, ChangeProposal, ClientChange};
+use quorate_message::parameters::Parameter;
+use quorate_message::{Change, ChangeProposal, ClientChange, Parameters};
 use quorate_state::{KeyRange, Owner, Policy, Right, Rights};
 
 /// Maximum characters of a prefix in a warning. Long warnings would scroll the others out of sight.
@@ -44,6 +45,7 @@ pub(super) fn of(
             }
             warnings
         }
+        Change::SetParameters { from, to } => of_parameters(from, to),
         Change::AmendKeys(amendments) => vec![format!(
             "this OVERRIDES the policy of protected keys (keys: {}): their holders lose them, and \
              readers may rely on a write-once key never changing",
@@ -52,6 +54,23 @@ pub(super) fn of(
         _ => Vec::new(),
     };
     proposal.changes.iter().flat_map(of_change).collect()
+}
+
+/// Points out each value that the cluster would refuse to set back.
+fn of_parameters(from: &Parameters, to: &Parameters) -> Vec<String> {
+    let is_final = |parameter: &Parameter| {
+        let mut undone = *to;
+        let before = parameter.get(*from).to_string();
+        parameter.set(&mut undone, &before).is_ok() && !undone.may_follow(to)
+    };
+    let warn = |parameter: Parameter| {
+        format!(
+            "{} can NEVER be lowered again: check that every replica can run with {}",
+            parameter.name,
+            parameter.get(*to)
+        )
+    };
+    Parameter::all().filter(is_final).map(warn).collect()
 }
 
 /// The part of new rights that gives a client power. A warning with every ordinary change would
@@ -182,10 +201,29 @@ fn is_weaker(new: &Policy, old: &Policy) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_core::types::{Digest, Timestamp};
+    use quorate_message::{Admins, Basis, ProposalId};
 
     fn consent(needed: u16, parties: &str) -> Policy {
         let parties = parties.split(' ').map(|party| party.parse().expect("a name"));
         Policy::Consent { needed, parties: parties.collect() }
+    }
+
+    #[test]
+    fn only_parameters_that_cannot_be_set_back_have_a_warning() {
+        let from = Parameters::default();
+        let to =
+            Parameters { client_kept_bytes: 50 << 30, data_bytes: 2 * from.data_bytes, ..from };
+        let proposal = ChangeProposal {
+            id: ProposalId { proposer: "cora".parse().expect("a name"), serial: 1 },
+            expires: Timestamp(0),
+            admins: Admins::default(),
+            basis: Basis { position: 0, chain: Digest::default() },
+            changes: vec![Change::SetParameters { from, to }].into(),
+        };
+        let expected = "client_kept_bytes can NEVER be lowered again: check that every replica can \
+                        run with 50GiB";
+        assert_eq!(of(&proposal, |_| None), [expected]);
     }
 
     #[test]
