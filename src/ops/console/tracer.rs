@@ -133,8 +133,6 @@ async fn read_reports(context: &Context, replica: ReplicaId, mut reader: TraceRe
         best = Some(clock);
         let epoch = survey.epoch();
         tracer.with_timeline(|timeline, now| {
-            timeline.names =
-                epoch.members.iter().map(|member| (member.id, member.name.to_string())).collect();
             timeline.merge(replica, &report, clock, epoch.committee(), now);
         });
         sleep(QUERY_INTERVAL).await;

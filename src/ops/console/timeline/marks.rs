@@ -1,6 +1,6 @@
 //! The marks on a replica's lane, and their texts.
 
-use super::{Names, lane_id};
+use super::lane_id;
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_diagram::{Mark, MarkKind};
 use quorate_net::trace::{Counterpart, TraceEvent, TraceStep};
@@ -18,12 +18,7 @@ pub(super) fn on_lane(
 }
 
 /// The mark for an event; none for a message. A replica's own words are quoted.
-pub(super) fn from_event(
-    author: ReplicaId,
-    event: &TraceEvent,
-    at_us: u64,
-    names: &Names,
-) -> Option<Mark> {
+pub(super) fn from_event(author: ReplicaId, event: &TraceEvent, at_us: u64) -> Option<Mark> {
     let (kind, view, seq, text) = match &event.step {
         TraceStep::Prepared(view, seq) => {
             (MarkKind::Prepared, Some(view), Some(seq), format!("prepared batch {seq}"))
@@ -47,9 +42,9 @@ pub(super) fn from_event(
         TraceStep::BeganEpoch(seq) => {
             (MarkKind::Epoch, None, Some(seq), format!("began epoch {}", event.epoch.0))
         }
-        TraceStep::Evidence(accused) => {
-            let name = names.get(accused).map_or("a former member", String::as_str);
-            (MarkKind::Evidence, None, None, format!("reports evidence against {name}"))
+        // A trace proves nothing. The Cluster view names the accused, from verified evidence.
+        TraceStep::Evidence(_) => {
+            (MarkKind::Evidence, None, None, "reports evidence against a replica".to_owned())
         }
         TraceStep::TransferBegan(seq) => {
             (MarkKind::Transfer, None, Some(seq), format!("fetches the state of checkpoint {seq}"))

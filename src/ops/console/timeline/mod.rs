@@ -96,11 +96,7 @@ struct Share {
     cut_us: Option<u64>,
 }
 
-pub(super) type Names = BTreeMap<ReplicaId, String>;
-
 pub(super) struct Timeline {
-    /// The members' names, for the texts of marks.
-    pub(super) names: Names,
     arrows: BTreeMap<ArrowKey, Flight>,
     /// The console's own marks have no replica.
     shares: BTreeMap<Option<ReplicaId>, Share>,
@@ -109,12 +105,7 @@ pub(super) struct Timeline {
 
 impl Timeline {
     pub(super) fn new(first_id: u64) -> Timeline {
-        Timeline {
-            names: Names::new(),
-            arrows: BTreeMap::new(),
-            shares: BTreeMap::new(),
-            next_id: first_id,
-        }
+        Timeline { arrows: BTreeMap::new(), shares: BTreeMap::new(), next_id: first_id }
     }
 
     pub(super) fn merge(
@@ -171,7 +162,7 @@ impl Timeline {
                 }
             }
             _ => {
-                if let Some(mark) = marks::from_event(author, event, at_us, &self.names) {
+                if let Some(mark) = marks::from_event(author, event, at_us) {
                     self.add_mark(Some(author), mark, now_us);
                 }
             }
