@@ -95,9 +95,9 @@ tests:
       - alertname: QuorateLongWaits
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { severity: warning, job: quorate, instance: bad, primary: "3", party: acme }
+          - exp_labels: { severity: warning, job: quorate, instance: bad }
             exp_annotations:
-              summary: Requests of acme keep waiting under primary 3. Either may be the cause.
+              summary: Requests keep waiting long at bad.
               runbook_url: docs/guides/runbooks.md#long-waits
   - interval: 1m
     input_series:

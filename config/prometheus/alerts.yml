@@ -47,12 +47,13 @@ groups:
           summary: "Timeouts at {{ $labels.instance }} keep replacing the primary."
           runbook_url: docs/guides/runbooks.md#frequent-view-changes
       # The metric remembers a wait for ten minutes, so a single one raises no alert.
+      # A wait does not show who has caused it, so the alert names neither the primary nor the party.
       - alert: QuorateLongWaits
-        expr: quorate_longest_wait_seconds > ignoring (primary, party) group_left 2 * quorate_view_change_timeout_seconds
+        expr: max without (primary, party) (quorate_longest_wait_seconds) > 2 * quorate_view_change_timeout_seconds
         for: 12m
         labels: { severity: warning }
         annotations:
-          summary: "Requests of {{ $labels.party }} keep waiting under primary {{ $labels.primary }}. Either may be the cause."
+          summary: "Requests keep waiting long at {{ $labels.instance }}."
           runbook_url: docs/guides/runbooks.md#long-waits
       - alert: QuorateClockSkew
         expr: abs(quorate_clock_seconds - timestamp(quorate_clock_seconds)) > quorate_time_tolerance_seconds / 4
