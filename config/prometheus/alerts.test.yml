@@ -224,6 +224,18 @@ tests:
               runbook_url: docs/guides/runbooks.md#impersonated-replica
   - interval: 1m
     input_series:
+      - { series: 'quorate_peers_with_shared_key{job="quorate",instance="bad"}', values: 1x30 }
+      - { series: 'quorate_peers_with_shared_key{job="quorate",instance="good"}', values: 0x30 }
+    alert_rule_test:
+      - alertname: QuorateSharedKey
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: quorate, instance: bad }
+            exp_annotations:
+              summary: bad sees two processes with the TLS key of one peer.
+              runbook_url: docs/guides/runbooks.md#impersonated-replica
+  - interval: 1m
+    input_series:
       - { series: 'quorate_has_diverged{job="quorate",instance="bad"}', values: 1x30 }
       - { series: 'quorate_has_diverged{job="quorate",instance="good"}', values: 0x30 }
     alert_rule_test:

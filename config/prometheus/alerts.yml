@@ -142,6 +142,12 @@ groups:
         annotations:
           summary: "Someone else has announced a voting key in the name of {{ $labels.instance }}."
           runbook_url: docs/guides/runbooks.md#impersonated-replica
+      - alert: QuorateSharedKey
+        expr: quorate_peers_with_shared_key > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} sees two processes with the TLS key of one peer."
+          runbook_url: docs/guides/runbooks.md#impersonated-replica
       - alert: QuorateWrongAnswers
         expr: quorate_gateway_wrong_answers_total > 0
         labels: { severity: critical }

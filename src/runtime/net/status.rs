@@ -287,6 +287,9 @@ pub struct PeerStatus {
     /// The rate at which it takes data, in kbit/s. Null unless this replica has mostly waited for
     /// that lately.
     pub saturated_kbit_s: Option<u64>,
+    /// Whether two processes have taken turns with its TLS key in the last minute.
+    #[serde(default)]
+    pub is_key_shared: bool,
     /// Its view, as it reported.
     pub view: Option<u64>,
     /// Its last executed sequence number, as it reported.

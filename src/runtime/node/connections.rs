@@ -81,6 +81,7 @@ pub(super) async fn accept(mut acceptor: Acceptor, context: ConnectionContext) {
         tokio::select! {
             connection = acceptor.accept() => {
                 let principal = connection.principal;
+                check_for_shared_key(&connection, &context);
                 let task = tasks.spawn(serve(connection, context.clone()));
                 // A client's connection replaces the earlier one only with its first request.
                 if let Principal::Replica(id) = principal
@@ -91,6 +92,22 @@ pub(super) async fn accept(mut acceptor: Acceptor, context: ConnectionContext) {
             }
             Some(_) = tasks.join_next() => replicas.retain(|_, task| !task.is_finished()),
         }
+    }
+}
+
+fn check_for_shared_key(connection: &Connection, context: &ConnectionContext) {
+    let Connection { principal, process, tls_key, address, .. } = *connection;
+    // A client may have many processes.
+    let is_shared = matches!(principal, Principal::Replica(_))
+        && context.published.shared_keys.lock().on_connection(tls_key, process, Instant::now());
+    if is_shared && let Some(suppressed) = context.violations.count("shared_key") {
+        tracing::warn!(
+            peer = context.directory.label(principal),
+            %address,
+            suppressed,
+            "two processes use the TLS key of this peer: it runs twice, or its key was stolen; tell \
+             its operator, and see \"Impersonated replica\" in docs/guides/runbooks.md"
+        );
     }
 }
 

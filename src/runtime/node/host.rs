@@ -327,6 +327,7 @@ impl NodeHost {
         let peer = |connection: &Arc<quorate_net::PeerConnection>| {
             let latest = self.monitor.latest_from(connection.to());
             let reach = connection.state();
+            let key = self.endpoint.directory().key_of(connection.to());
             PeerStatus {
                 id: connection.to().0,
                 connected: reach == ConnectionState::Connected,
@@ -339,6 +340,9 @@ impl NodeHost {
                 last_seen_ago_ms: latest.received_at.map(|at| milliseconds(now.since(at))),
                 behind_ms: latest.behind.map(milliseconds),
                 saturated_kbit_s: connection.saturated_kbit_per_second(),
+                is_key_shared: key.is_some_and(|key| {
+                    self.published.shared_keys.lock().is_shared(key, std::time::Instant::now())
+                }),
                 view: latest.status.map(|(view, ..)| view),
                 executed: latest.status.map(|(_, executed, _)| executed),
                 stable: latest.status.map(|(.., stable)| stable),

@@ -79,6 +79,7 @@ mod report;
 mod running;
 #[doc(hidden)]
 mod salvage;
+mod shared_keys;
 mod start;
 
 #[cfg(test)]

@@ -231,6 +231,8 @@ metrics! {
     is_data_full: Gauge,
     /// 1 if someone else has announced a voting key in this replica's name since its start
     is_impersonated: Gauge,
+    /// Peers whose TLS key two processes have used in the last minute
+    peers_with_shared_key: Gauge,
     /// 1 if the replica may vote
     is_voting: Gauge,
     /// 1 if the replica handles messages; 0 while its log cannot be written
@@ -411,6 +413,8 @@ impl Metrics {
         self.no_progress_seconds.set(status.no_progress_ms as f64 / 1e3);
         self.clock_seconds.set(status.clock_ms as f64 / 1e3);
         self.is_impersonated.set(i64::from(status.foreign_key.is_some()));
+        let shared_keys = status.peers.iter().filter(|peer| peer.is_key_shared).count();
+        self.peers_with_shared_key.set(signed(shared_keys));
         self.epoch.set(signed(status.epoch));
         self.change_in_progress.set(i64::from(status.change.is_some()));
         self.view.set(signed(status.view));

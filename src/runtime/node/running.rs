@@ -1,6 +1,7 @@
 //! A running node, and what its event loop publishes.
 
 use crate::NodeError;
+use crate::shared_keys::SharedKeys;
 use quorate_core::sync::Mutex;
 use quorate_driver::Server;
 use quorate_net::status::{EvidenceRecord, NodeStatus};
@@ -141,6 +142,8 @@ pub(crate) struct Published {
     cluster: String,
     status: watch::Sender<StatusSnapshot>,
     evidence: Mutex<Arc<Vec<EvidenceRecord>>>,
+    /// What the incoming connections add to the next status.
+    pub(crate) shared_keys: Mutex<SharedKeys>,
 }
 
 impl Published {
@@ -150,7 +153,12 @@ impl Published {
         evidence: Vec<EvidenceRecord>,
     ) -> Published {
         let status = watch::Sender::new(StatusSnapshot::now(status, &evidence));
-        Published { cluster, status, evidence: Mutex::new(Arc::new(evidence)) }
+        Published {
+            cluster,
+            status,
+            evidence: Mutex::new(Arc::new(evidence)),
+            shared_keys: Mutex::default(),
+        }
     }
 
     pub(crate) fn cluster(&self) -> String {
