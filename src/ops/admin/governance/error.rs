@@ -114,7 +114,10 @@ pub enum RefusedError {
          approvals, or use --force"
     )]
     Takeover { needed: u16, admins: usize, quorum: usize },
-    #[error("the proposal expires in more than 30 days: ask for one with a shorter --expires")]
+    #[error(
+        "by this host's clock, the proposal expires in more than 30 days: check the clocks with \
+         'quorate status', or ask for one with a shorter --expires"
+    )]
     Lifetime,
     #[error(
         "{size}, and {0} would be left: add another one first, or use 'quorate party replace' or \
