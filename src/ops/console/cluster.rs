@@ -161,7 +161,9 @@ fn level(verdict: HealthVerdict) -> Level {
     match verdict {
         HealthVerdict::Healthy => Level::Healthy,
         HealthVerdict::Starting | HealthVerdict::Degraded | HealthVerdict::Full => Level::Degraded,
-        HealthVerdict::Stalled | HealthVerdict::NoQuorum => Level::Unavailable,
+        HealthVerdict::Stalled | HealthVerdict::NoQuorum | HealthVerdict::Refused => {
+            Level::Unavailable
+        }
         HealthVerdict::FaultLimitExceeded => Level::Unsafe,
     }
 }

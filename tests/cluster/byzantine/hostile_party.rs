@@ -81,18 +81,18 @@ async fn hostile_party_leads_for_less_than_a_third_of_the_time() {
         println!("the hostile replica has led for {:.0} % of a round", 100.0 * share);
         assert!(share <= 1.0 / 3.0);
     }
-    assert!(has_cause(&processes, "slow_party", "requests of dune"));
+    assert!((0..HOSTILE).any(|primary| lists_wait(&processes, primary, "dune")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
-async fn status_and_metrics_name_a_primary_that_holds_requests_back() {
+async fn status_and_metrics_list_the_waits_under_a_primary_that_holds_requests_back() {
     let (cluster, processes) = start(Some(0)).await;
     let cora = cluster.client(2).await;
     let dune = cluster.client(3).await;
-    until("status names the primary", async || {
+    until("status lists the wait", async || {
         let _ = tokio::join!(cora.put(b"cora/key", b""), dune.put(b"dune/key", b""));
-        has_cause(&processes, "slow_primary", "(acme)")
+        lists_wait(&processes, 0, "cora")
     })
     .await;
     until("a backup's metrics have the wait", async || {
@@ -120,11 +120,11 @@ async fn start(holding_primary: Option<u16>) -> (Cluster, ReplicaProcesses) {
     (cluster, processes)
 }
 
-fn has_cause(processes: &ReplicaProcesses, name: &str, text: &str) -> bool {
+fn lists_wait(processes: &ReplicaProcesses, primary: u16, party: &str) -> bool {
     let output = block_in_place(|| processes.run(&["status", "-o", "json"]));
     let status: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let mut causes = status["causes"].as_array().into_iter().flatten();
-    causes.any(|cause| cause["cause"] == name && cause["message"].to_string().contains(text))
+    let mut waits = status["waits"].as_array().into_iter().flatten();
+    waits.any(|wait| wait["primary"] == primary && wait["party"] == party)
 }
 
 /// Sends a replica requests of the hostile client for ever, so many in a second.

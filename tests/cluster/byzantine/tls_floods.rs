@@ -214,8 +214,8 @@ impl Target {
             log.lines().any(|line| line.contains("WARN") && line.contains(name))
         })
         .await;
-        // This needs new connections to the victim.
-        self.wait_until_status_says(&format!("{name} has sent a flood")).await;
+        // This needs new connections to the victim. Its word alone names no sender.
+        self.wait_until_status_says("a flood of TLS records or connections").await;
 
         // A full budget comes on top of the share (LI-9). It lasts for a second or two, so the
         // median does not include it.

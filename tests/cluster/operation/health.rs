@@ -2,8 +2,10 @@
 
 use crate::support::{Cluster, connect, frequent_checkpoints, quorate, until, within};
 use quorate_config::{Layout, ports};
+use quorate_core::types::ReplicaId;
 use quorate_message::Parameters;
 use quorate_net::status::NodeStatus;
+use quorate_net::{ConnectionLimits, Endpoint};
 use quorate_node::NodeBuilder;
 use quorate_node::internal::ReplicaConfig;
 use quorate_testkit::internal::admin;
@@ -83,7 +85,7 @@ async fn all_health_checks_fail_if_clocks_stop_the_writes() {
     wait_for_status(&cluster.layout, |status| {
         assert_eq!(status["available"], false);
         status["health"] == "stalled"
-            && has_cause(status, "clock_skew")
+            && has_cause(status, "clocks_split")
             && has_cause(status, "no_progress")
     })
     .await;
@@ -265,6 +267,31 @@ async fn replica_that_lies_to_clients_is_named() {
         .await;
         wait_for_page(gateway, "/health", 200, "true").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_process_with_the_key_of_a_replica_is_reported() {
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let config = cluster.config(3);
+    let identity = config.keys().expect("valid keys").identity;
+    let thief = Endpoint::new(config.directory, identity, ConnectionLimits::default())
+        .expect("a listed key");
+    let displace_at = async |id: u16| {
+        until("the peer notices the thief", async || {
+            if let Ok(mut connection) = thief.dial(ReplicaId(id)).await {
+                // The real replica comes back, and displaces the thief in turn.
+                let _ = connection.reader.closed().await;
+            }
+            cluster.node(id.into()).status().peers.iter().any(|peer| peer.is_key_shared)
+        })
+        .await;
+    };
+    tokio::join!(displace_at(0), displace_at(1));
+
+    let admin = cluster.node(0).admin_address();
+    wait_for_page(admin, "/metrics", 200, "quorate_peers_with_shared_key 1").await;
+    wait_for_status(&cluster.layout, |status| status["members"][3]["problem"] == "shared key")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

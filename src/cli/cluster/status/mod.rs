@@ -74,11 +74,11 @@ impl ShowStatus {
     }
 }
 
-fn require_available(Checkup { health, is_refused, .. }: &Checkup) -> Result<(), Failure> {
+fn require_available(Checkup { health, .. }: &Checkup) -> Result<(), Failure> {
     if health.is_available() {
         return Ok(());
     }
-    let (exit, message) = if *is_refused {
+    let (exit, message) = if health.verdict == HealthVerdict::Refused {
         let message = "the replicas refuse this client: see their reasons above, and check that it has \
                        their cluster.toml";
         (Exit::NotAuthorised, message)

@@ -27,8 +27,8 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
         text += &format!("\nClients: {}; this one is {}\n", clients.count, clients.own_name);
     }
     if !health.waits.is_empty() {
-        text += "\nLong waits of the last ten minutes. They are no proof: the primary or the party \
-                 can cause each.\n";
+        text += "\nLong waits of the last ten minutes. They accuse nobody: an outage, an overload, \
+                 the primary or the party can cause each.\n";
         text += &format!("{}\n", table_of_waits(health));
     }
     let advice = health.advice.iter().map(|advice| advice.describe(health)).collect();

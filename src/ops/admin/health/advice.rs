@@ -1,5 +1,6 @@
 //! What the operator should do.
 
+use super::runbook::Runbook;
 use super::{Health, HealthCause, HealthVerdict, ReplicaProblem, Row, rounded_span};
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::status::{DiskProblem, NotReady, ReportedParticipation};
@@ -38,20 +39,25 @@ impl Advice {
 
     /// The advice as a sentence. `health` must be the one that it came from.
     pub fn describe(self, health: &Health) -> String {
-        String::from(match self {
-            Advice::Replica(id, problem) => return describe_repair(id, problem, health),
-            Advice::Stalled => {
-                "check the load, the disks and the logs of the replicas, and the network between them"
+        match self {
+            Advice::Replica(id, problem) => {
+                format!("{}; see {}", describe_repair(id, problem, health), problem.runbook())
             }
-            Advice::OldClusterFile => {
+            Advice::Stalled => format!(
+                "check the load, the disks and the logs of the replicas, and the network between \
+                 them; see {}",
+                Runbook::NoProgress
+            ),
+            Advice::OldClusterFile => String::from(
                 "if replicas were replaced or moved, this cluster.toml may be too old: replace it \
-                 with a current one of your party"
-            }
-            Advice::LostQuorum => {
+                 with a current one of your party",
+            ),
+            Advice::LostQuorum => format!(
                 "if the data of these replicas is gone for good, do not touch the other disks, and \
-                 follow \"Lost quorum\" in docs/guides/restore.md"
-            }
-        })
+                 follow {}",
+                Runbook::LostQuorum
+            ),
+        }
     }
 }
 
@@ -61,16 +67,22 @@ pub(super) fn advise(
     verdict: HealthVerdict,
     committee: Committee,
 ) -> Vec<Advice> {
-    // The headline of a starting cluster has the only advice: to wait.
-    let needs_advice = |row: &&Row| {
-        verdict != HealthVerdict::Starting || row.problem != Some(ReplicaProblem::Starting)
+    let is_state_lost = causes.iter().any(|cause| matches!(cause, HealthCause::StateLost { .. }));
+    let needs_advice = |row: &&Row| match row.problem {
+        // The headline of a starting cluster has the only advice: to wait.
+        Some(ReplicaProblem::Starting) => verdict != HealthVerdict::Starting,
+        // The usual advice is to let the transfer end, which it cannot.
+        Some(ReplicaProblem::NotReady(NotReady::FetchingState | NotReady::Diverged)) => {
+            !is_state_lost
+        }
+        _ => true,
     };
     let repairs = rows
         .iter()
         .filter(needs_advice)
         .filter_map(|row| Some(Advice::Replica(row.id, row.problem?)));
     let may_be_lost = |row: &&Row| match &row.answer {
-        Ok(status) => status.participation == ReportedParticipation::AwaitingNextEpoch,
+        Ok(_) => row.has_lost_key(),
         Err(silence) => !silence.is_refusal,
     };
     let lost = rows.iter().filter(may_be_lost).count();
@@ -140,6 +152,10 @@ fn describe_repair(id: ReplicaId, problem: ReplicaProblem, health: &Health) -> S
             "replica {name} reports that someone else has announced a voting key in its name: if \
              its TLS key may be stolen, run 'quorate member replace'"
         ),
+        ReplicaProblem::SharedKey => format!(
+            "two processes use the TLS key of replica {name}: stop the second one, or run 'quorate \
+             member replace' if the key may be stolen"
+        ),
         ReplicaProblem::UnreachableForPeers => format!(
             "several replicas report that they cannot connect to replica {name}: check its address \
              and firewall"
@@ -184,6 +200,10 @@ fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {
         NotVoting(ReportedParticipation::AwaitingNextEpoch) => {
             "has no voting key, and gets one only while the others execute requests: repair them first"
         }
+        NotVoting(ReportedParticipation::Halted) if !is_available => {
+            "has lost data, runs on an old copy of its data, or runs twice, and can recover only \
+             while the others execute requests: keep its data, and repair them first"
+        }
         NotVoting(ReportedParticipation::Halted) => {
             "has lost data, runs on an old copy of its data, or runs twice: make sure that no other \
              process uses its keys, empty its data directory, and start it with --recover"
@@ -195,7 +215,7 @@ fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {
             "has a state that differs from the certified one, and fetches the correct state: check its log"
         }
         NotReady::FetchingState => {
-            "fetches the state, because it is far behind or has lost its own: if that does not \
+            "fetches the state, because it is behind or has lost its own: if that does not \
              end, check its log and connections"
         }
         NotReady::CutOff { .. } => {

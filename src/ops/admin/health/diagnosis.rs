@@ -1,13 +1,19 @@
-//! Explains why a cluster is unavailable: missing replicas, running timeouts and lost connections.
-//! It relies on what the replicas report. Their texts are quoted, so that they cannot pass for
-//! findings.
+//! Explains why a cluster is unavailable: which replicas are missing, and what each one waits for.
+//!
+//! A replica's line rests on its own report. So it names no other replica, and repeats none of that
+//! report's texts, which could accuse anybody.
 
-use super::{Replicas, Row, rounded_span};
+use super::{Awaited, Replicas, Row, rounded_span};
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::status::{NodeStatus, ReportedParticipation, RunState};
 
 /// Lists the causes, the most important ones first.
-pub(super) fn diagnose(rows: &[Row], committee: Committee, replicas: &Replicas) -> Vec<String> {
+pub(super) fn diagnose(
+    rows: &[Row],
+    committee: Committee,
+    window: u64,
+    replicas: &Replicas,
+) -> Vec<String> {
     let missing: Vec<String> = rows
         .iter()
         .filter_map(|row| Some((replicas.name(row.id), row.problem?)))
@@ -23,9 +29,9 @@ pub(super) fn diagnose(rows: &[Row], committee: Committee, replicas: &Replicas) 
             missing.join(", ")
         ));
     }
-    let statuses = || rows.iter().filter_map(|row| Some((row.id, row.answer.as_ref().ok()?)));
-    lines.extend(statuses().map(|(id, status)| pending_step(id, status, committee, replicas)));
-    lines.extend(statuses().flat_map(|(id, status)| lost_connections(id, status, rows, replicas)));
+    let statuses = rows.iter().filter_map(|row| Some((row.id, row.answer.as_ref().ok()?)));
+    lines
+        .extend(statuses.map(|(id, status)| pending_step(id, status, committee, window, replicas)));
     lines
 }
 
@@ -34,10 +40,10 @@ fn pending_step(
     id: ReplicaId,
     status: &NodeStatus,
     committee: Committee,
+    window: u64,
     replicas: &Replicas,
 ) -> String {
     let id = replicas.name(id);
-    let primary = replicas.name(ReplicaId(status.primary));
     let view = &status.view;
     let quorum = committee.quorum();
     let next = view.saturating_add(1);
@@ -51,13 +57,16 @@ fn pending_step(
         count => format!("{count} client requests pending"),
     };
     if status.run_state != RunState::Running {
-        return format!("replica {id} processes nothing: {:?}", status.run_state.to_string());
+        return format!("replica {id} processes nothing");
     }
     if status.is_stalled() {
         return format!("replica {id} has processed nothing for {}", rounded_span(status.age_ms));
     }
     if status.participation == ReportedParticipation::AwaitingNextEpoch {
         return format!("replica {id} has no voting key, and needs a quorum of others to get one");
+    }
+    if status.in_state_transfer {
+        return format!("replica {id} waits for its peers to send it a state");
     }
     if !status.is_voting() {
         let retry = rounded_span(status.next_deadline_ms);
@@ -66,18 +75,20 @@ fn pending_step(
             status.participation
         );
     }
+    if let Some(checkpoint @ Awaited::Checkpoint) = Awaited::by(status, window) {
+        return format!("replica {id} waits for {checkpoint} after {}; {requests}", status.stable);
+    }
     if let Some(complaint) = status.last_view_change.as_ref().filter(|wanted| wanted.view > *view) {
         return format!(
-            "replica {id} has requested view {} for {} ({:?}), and waits for {quorum} replicas to \
+            "replica {id} has requested view {} for {}, and waits for {quorum} replicas to \
              request it; {requests}",
             complaint.view,
-            rounded_span(complaint.ago_ms),
-            complaint.reason
+            rounded_span(complaint.ago_ms)
         );
     }
     if let Some(timeout) = timeout.as_ref().filter(|_| !status.active) {
         return format!(
-            "replica {id} waits for the new-view message of replica {primary} for view {view}; it \
+            "replica {id} waits for the new-view message of view {view}; it \
              requests view {next} {timeout}; {requests}"
         );
     }
@@ -87,33 +98,13 @@ fn pending_step(
              replicas, without a timeout; {requests}"
         );
     }
-    let state = format!("replica {id} is in view {view} with primary {primary}; {requests}");
+    let state = format!("replica {id} is a backup in view {view}; {requests}");
     match timeout {
         None => format!("{state}; no timeout is running"),
         Some(timeout) => {
             format!("{state}; unless a request is executed, it requests view {next} {timeout}")
         }
     }
-}
-
-/// Replicas that answer this client but not the reporting replica.
-///
-/// The number of lines is limited, since a faulty replica may report any number of peers.
-fn lost_connections(
-    id: ReplicaId,
-    status: &NodeStatus,
-    rows: &[Row],
-    replicas: &Replicas,
-) -> Vec<String> {
-    let answers = |id: u16| rows.iter().any(|row| row.id.0 == id && row.answer.is_ok());
-    let lost = status.peers.iter().filter(|peer| !peer.connected && answers(peer.id));
-    let lines = lost.take(rows.len()).map(|peer| {
-        let error = peer.reason.as_deref().unwrap_or("no answer yet");
-        let from = replicas.name(id);
-        let to = replicas.name(ReplicaId(peer.id));
-        format!("replica {from} cannot connect to replica {to}: {error:?}")
-    });
-    lines.collect()
 }
 
 #[cfg(test)]
@@ -125,6 +116,7 @@ mod tests {
     use serde_json::{Value, json};
 
     const REPLICAS: u16 = 4;
+    const WINDOW: u64 = 512;
 
     fn row(id: u16, changes: Value) -> Row {
         Row {
@@ -157,7 +149,12 @@ mod tests {
     }
 
     fn diagnosis(rows: &[Row]) -> Vec<String> {
-        diagnose(rows, Committee::new(REPLICAS).expect("enough replicas"), &Replicas::default())
+        diagnose(
+            rows,
+            Committee::new(REPLICAS).expect("enough replicas"),
+            WINDOW,
+            &Replicas::default(),
+        )
     }
 
     #[test]
@@ -176,7 +173,7 @@ mod tests {
         );
         assert_eq!(
             lines[2],
-            "replica 1 has requested view 1 for 3s (\"nothing was executed\"), and waits for 3 \
+            "replica 1 has requested view 1 for 3s, and waits for 3 \
              replicas to request it; 2 client requests pending"
         );
     }
@@ -192,9 +189,8 @@ mod tests {
             [row(0, requests_view(800)), unreachable(1), row(2, requests_view(0)), unreachable(3)];
         let lines = diagnosis(&rows);
         for (line, when) in [(1, "in 800ms"), (2, "now")] {
-            let expected = format!(
-                "waits for the new-view message of replica 1 for view 1; it requests view 2 {when}"
-            );
+            let expected =
+                format!("waits for the new-view message of view 1; it requests view 2 {when}");
             assert!(lines[line].contains(&expected), "{lines:?}");
         }
     }
@@ -227,33 +223,5 @@ mod tests {
         let idle = json!({"age_ms": 12_000, "next_deadline_ms": 3_000});
         let lines = diagnosis(&[row(0, json!({})), row(1, idle), unreachable(2), unreachable(3)]);
         assert!(!lines[2].contains("processed nothing"), "{lines:?}");
-    }
-
-    #[test]
-    fn number_of_lines_is_limited_for_replica_with_invented_peers() {
-        let peer = json!({
-            "id": 0, "connected": false, "reason": "firewall", "last_seen_ago_ms": null,
-            "view": null, "executed": null, "stable": null,
-        });
-        let faulty = json!({ "peers": vec![peer; 1_000] });
-        let lines = diagnosis(&[row(0, json!({})), row(1, faulty), unreachable(2), unreachable(3)]);
-        assert!(lines.len() < 10, "{} lines", lines.len());
-    }
-
-    #[test]
-    fn lost_connection_between_two_replicas_is_reported() {
-        let peer = |id: u16, connected: bool| {
-            json!({
-                "id": id, "connected": connected, "reason": "firewall", "last_seen_ago_ms": null,
-                "view": null, "executed": null, "stable": null,
-            })
-        };
-        let cut_off = json!({"peers": [peer(0, false), peer(2, true), peer(3, false)]});
-        let rows = [row(0, json!({})), row(1, cut_off), row(2, json!({})), unreachable(3)];
-        let lines = diagnosis(&rows);
-        assert_eq!(
-            lines.last().expect("a line"),
-            "replica 1 cannot connect to replica 0: \"firewall\""
-        );
     }
 }

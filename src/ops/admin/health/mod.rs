@@ -2,15 +2,25 @@
 //!
 //! Only the probe decides whether the cluster is available. The reports, of which `f` may be false,
 //! explain why not, and how close the cluster is to failing. Only the [`Observer`] does I/O.
+//!
+//! The parties distrust each other, so a wrong accusation is worse than none. A line names a
+//! replica only for what this client has seen or verified, what that replica reports itself, or
+//! what `W` replicas report, of which one is correct.
 
 mod advice;
+mod awaited;
 mod causes;
+mod clocks;
 mod diagnosis;
+mod links;
 mod observer;
+#[cfg(test)]
+mod outages;
 mod problem;
 mod replicas;
 mod report;
 mod row;
+mod runbook;
 mod startup;
 #[cfg(test)]
 mod tests;
@@ -18,7 +28,8 @@ mod tolerance;
 mod waits;
 
 pub use advice::Advice;
-pub use causes::HealthCause;
+pub use awaited::Awaited;
+pub use causes::{Claim, HealthCause};
 pub use observer::{Checkup, Observer, compare_answers, reports_evidence};
 pub use problem::ReplicaProblem;
 pub use replicas::Replicas;
@@ -26,12 +37,13 @@ pub use row::{CertificateError, Row};
 pub use waits::ConfirmedWait;
 
 use crate::evidence::Accused;
-use quorate_client::internal::{ClockOffset, Responses};
+use quorate_client::internal::{ClockOffset, Responses, is_refused};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::status::{ChangeStatus, ClientsStatus, NodeStatus, highest_credible};
 use quorate_session::WrongAnswers;
+use runbook::Runbook;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -51,6 +63,8 @@ pub enum HealthVerdict {
     Stalled,
     /// No request is executed, and fewer replicas than a quorum participate.
     NoQuorum,
+    /// The replicas refuse this client, so it knows nothing about their health.
+    Refused,
     /// This client has seen more than `f` replicas misbehave.
     FaultLimitExceeded,
 }
@@ -104,9 +118,8 @@ impl Health {
         let participating = rows.iter().filter(|row| row.problem.is_none()).count();
         let data_bytes = service.get("data_bytes").copied();
         let mut causes =
-            causes::find_causes(&rows, data_bytes, is_probe_executed, committee, &epoch.parameters);
+            causes::find_causes(&rows, &observed, data_bytes, committee, &epoch.parameters);
         let waits = waits::confirm(&rows, committee);
-        causes.extend(waits::explain(&waits, &rows, committee));
         let is_starting = startup::is_cluster_starting(&rows, committee);
         let past = observed.accused.past.into_iter();
         causes
@@ -126,13 +139,19 @@ impl Health {
                 HealthVerdict::Healthy
             }
             true => HealthVerdict::Degraded,
+            false if is_refused(&observed.answers, committee) => HealthVerdict::Refused,
             false if has_quorum => HealthVerdict::Stalled,
             false => HealthVerdict::NoQuorum,
         };
-        let diagnosis = if (is_probe_executed && has_quorum) || verdict == HealthVerdict::Starting {
+        let is_headline_enough =
+            matches!(verdict, HealthVerdict::Starting | HealthVerdict::Refused);
+        if is_headline_enough {
+            causes.retain(|cause| !matches!(cause, HealthCause::Waiting(_)));
+        }
+        let diagnosis = if (is_probe_executed && has_quorum) || is_headline_enough {
             Vec::new()
         } else {
-            diagnosis::diagnose(&rows, committee, &replicas)
+            diagnosis::diagnose(&rows, committee, epoch.parameters.window, &replicas)
         };
         Health {
             advice: advice::advise(&rows, &causes, verdict, committee),
@@ -163,6 +182,7 @@ impl Health {
             HealthVerdict::Full
             | HealthVerdict::Stalled
             | HealthVerdict::NoQuorum
+            | HealthVerdict::Refused
             | HealthVerdict::FaultLimitExceeded => false,
         }
     }
@@ -214,6 +234,9 @@ impl Health {
                 format!("STALLED: {count}, but a test request was not executed in time")
             }
             HealthVerdict::NoQuorum => format!("UNAVAILABLE: {count}, {quorum} required"),
+            HealthVerdict::Refused => {
+                "REFUSED: the replicas refuse this client, so their health is unknown".to_owned()
+            }
             HealthVerdict::FaultLimitExceeded => format!(
                 "FAULT LIMIT EXCEEDED: more than {} of {size} replicas are faulty; answers may be wrong",
                 self.committee.faults()
@@ -236,7 +259,11 @@ fn describe_change(
     let Some(change) = changes.iter().find(is_credible) else { return Vec::new() };
     let waiting = change.may_join.iter().map(|id| {
         let name = replicas.name(ReplicaId(*id));
-        format!("replica {name} may join: start it. 'quorate member remove {id}' cancels that")
+        format!(
+            "replica {name} may join: start it. 'quorate member remove {id}' cancels that; \
+             see {}",
+            Runbook::UnfinishedChange
+        )
     });
     let mut lines: Vec<String> = waiting.collect();
     if let Some(end) = change.end {

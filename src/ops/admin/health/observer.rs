@@ -2,9 +2,7 @@
 
 use super::{Health, Observations, Replicas};
 use crate::evidence::{Accused, Collection, HeldEvidence};
-use quorate_client::internal::{
-    Responses, Survey, await_late_answers, is_refused, probe, wrong_answers,
-};
+use quorate_client::internal::{Responses, Survey, await_late_answers, probe, wrong_answers};
 use quorate_client::{Client, ClientBuilder, ConnectError};
 use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::wire::Blob;
@@ -20,8 +18,6 @@ pub struct Checkup {
     pub health: Health,
     /// How long the probe took; `None` if it was not executed in time.
     pub probe_ms: Option<u64>,
-    /// Whether the replicas refuse this client.
-    pub is_refused: bool,
 }
 
 /// Queries each replica on its own, so it also works without a quorum.
@@ -55,7 +51,6 @@ impl Observer {
         let evidence =
             if reports_evidence(&answers) { self.fetch_evidence().await } else { Vec::new() };
         let epoch = self.survey.epoch();
-        let is_refused = is_refused(&answers, epoch.committee());
         let health = self.judge(Observations {
             is_probe_executed,
             accused: Accused::new(&evidence, &epoch),
@@ -63,7 +58,7 @@ impl Observer {
             answers,
             clocks,
         });
-        Checkup { cluster: self.directory.cluster(), health, probe_ms, is_refused }
+        Checkup { cluster: self.directory.cluster(), health, probe_ms }
     }
 
     /// Fetches the evidence that the replicas hold, and returns the valid records.

@@ -1,8 +1,9 @@
 //! Why one replica does not participate.
 
+use super::runbook::Runbook;
 use quorate_client::internal::NoResponse;
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_net::status::{NodeStatus, NotReady};
+use quorate_net::status::{NodeStatus, NotReady, ReportedParticipation};
 use std::fmt;
 
 /// Why a replica does not participate.
@@ -24,6 +25,8 @@ pub enum ReplicaProblem {
     WrongId,
     /// It reports that someone else has announced a key in its name.
     Impersonated,
+    /// `W` peers report that two processes use its TLS key.
+    SharedKey,
     /// It is ready by its own report, but `W` peers report that they cannot connect to it.
     UnreachableForPeers,
     /// `W` peers report that it has flooded them, so a correct one has suspended it.
@@ -55,6 +58,38 @@ impl ReplicaProblem {
         }
     }
 
+    pub(super) fn runbook(self) -> Runbook {
+        use ReportedParticipation::{AwaitingNextEpoch, Halted};
+        match self {
+            ReplicaProblem::Starting
+            | ReplicaProblem::Unreachable
+            | ReplicaProblem::Unresponsive
+            | ReplicaProblem::UnreachableForPeers => Runbook::ReplicaDown,
+            ReplicaProblem::Refused => Runbook::RefusedClient,
+            ReplicaProblem::ProvenFaulty => Runbook::FaultyReplica,
+            ReplicaProblem::WrongAnswers
+            | ReplicaProblem::InvalidCertificate
+            | ReplicaProblem::WrongId => Runbook::WrongAnswers,
+            ReplicaProblem::Impersonated | ReplicaProblem::SharedKey => {
+                Runbook::ImpersonatedReplica
+            }
+            ReplicaProblem::Flooding => Runbook::Flood,
+            ReplicaProblem::Behind(_) => Runbook::ReplicaBehind,
+            ReplicaProblem::NotReady(reason) => match reason {
+                NotReady::CannotWriteLog(_) | NotReady::CannotWriteCheckpoints(_) => {
+                    Runbook::UnwritableDisk
+                }
+                NotReady::NotVoting(AwaitingNextEpoch | Halted) => Runbook::LostDisk,
+                NotReady::Diverged => Runbook::DivergedReplica,
+                NotReady::FetchingState | NotReady::NoProgress(_) => Runbook::ReplicaBehind,
+                NotReady::Stopped
+                | NotReady::Hangs(_)
+                | NotReady::NotVoting(_)
+                | NotReady::CutOff { .. } => Runbook::ReplicaDown,
+            },
+        }
+    }
+
     /// Whether this client has seen the replica misbehave. Reports of other replicas never suffice.
     pub(super) fn is_byzantine(self) -> bool {
         use ReplicaProblem::{InvalidCertificate, ProvenFaulty, WrongAnswers, WrongId};
@@ -76,6 +111,7 @@ impl fmt::Display for ReplicaProblem {
             ReplicaProblem::InvalidCertificate => "invalid certificate",
             ReplicaProblem::WrongId => "wrong id",
             ReplicaProblem::Impersonated => "impersonated",
+            ReplicaProblem::SharedKey => "shared key",
             ReplicaProblem::UnreachableForPeers
             | ReplicaProblem::NotReady(NotReady::CutOff { .. }) => "cut off",
             ReplicaProblem::NotReady(NotReady::Stopped) => "stopped",

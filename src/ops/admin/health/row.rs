@@ -1,6 +1,6 @@
 //! The findings about one replica.
 
-use super::causes::offsets_from_median;
+use super::clocks::offsets_from_median;
 use super::{Observations, ReplicaProblem};
 use quorate_client::internal::{ClockOffset, NoResponse, Responses};
 use quorate_core::crypto::Ed25519;
@@ -10,7 +10,7 @@ use quorate_core::wire::{self, List, Malformed, Wire};
 use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verifier};
 use quorate_net::status::{
     FloodSender, MAX_REPORTED_FLOODS, MAX_REQUEST_WAIT, NodeStatus, NotReady, PeerStatus,
-    highest_credible,
+    ReportedParticipation, highest_credible,
 };
 use quorate_session::epoch_proofs::verifier_after;
 use std::collections::BTreeMap;
@@ -62,7 +62,7 @@ impl Row {
 
     /// A connection stays open for a while after a firewall drops its packets, so messages must
     /// arrive, too.
-    fn confirms_link(&self, other: ReplicaId) -> bool {
+    pub(super) fn confirms_link(&self, other: ReplicaId) -> bool {
         let seen =
             self.peer(other).filter(|peer| peer.connected).and_then(|peer| peer.last_seen_ago_ms);
         // The report says nothing about the time after it was made.
@@ -74,6 +74,19 @@ impl Row {
     pub fn flooded_by(&self) -> impl Iterator<Item = FloodSender> {
         let floods = self.answer.iter().flat_map(|status| &status.floods);
         floods.take(MAX_REPORTED_FLOODS).map(|flood| flood.from)
+    }
+
+    /// The replicas that report two processes with this one's TLS key.
+    pub(super) fn witnesses_of_shared_key(&self, rows: &[Row]) -> Vec<ReplicaId> {
+        let is_witness = |other: &&Row| other.peer(self.id).is_some_and(|peer| peer.is_key_shared);
+        rows.iter().filter(is_witness).map(|other| other.id).collect()
+    }
+
+    /// Whether this replica reports that it cannot vote before the others give it a new key.
+    pub(super) fn has_lost_key(&self) -> bool {
+        use ReportedParticipation::{AwaitingNextEpoch, Halted};
+        let participation = self.answer.as_ref().map(|status| status.participation);
+        matches!(participation, Ok(AwaitingNextEpoch | Halted))
     }
 
     pub fn sync_ms(&self) -> Option<u64> {
@@ -135,11 +148,18 @@ fn cross_check(
     committee: Committee,
 ) -> Option<ReplicaProblem> {
     let others = || rows.iter().filter(|other| other.id != row.id && other.answer.is_ok());
-    // A flood explains why its sender is unreachable or cut off, so it comes first.
+    if let Some(problem) = row.problem
+        && (problem.is_byzantine() || problem == ReplicaProblem::Impersonated)
+    {
+        return Some(problem);
+    }
+    // A shared key or a flood explains why a replica is unreachable or cut off, so it comes first.
+    if row.witnesses_of_shared_key(rows).len() >= committee.weak_quorum() {
+        return Some(ReplicaProblem::SharedKey);
+    }
     let sender = FloodSender::Replica(row.id.0);
     let flooded = others().filter(|other| other.flooded_by().any(|from| from == sender)).count();
-    if flooded >= committee.weak_quorum() && !row.problem.is_some_and(ReplicaProblem::is_byzantine)
-    {
+    if flooded >= committee.weak_quorum() {
         return Some(ReplicaProblem::Flooding);
     }
     // The reports may be a moment older than the probe, and from a wait that all have shared.

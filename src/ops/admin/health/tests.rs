@@ -11,23 +11,23 @@ fn health(changes: [Value; 4]) -> Health {
     judge(observe(true, changes))
 }
 
-fn observe(is_probe_executed: bool, changes: [Value; 4]) -> Observations {
+pub(super) fn observe(is_probe_executed: bool, changes: [Value; 4]) -> Observations {
     let statuses = (0..).zip(&changes).map(|(id, changes)| status_with(id, changes));
     let answers = statuses.map(|status| (ReplicaId(status.id), Ok(status))).collect();
     Observations { is_probe_executed, answers, ..Observations::default() }
 }
 
-fn all(changes: Value) -> [Value; 4] {
+pub(super) fn all(changes: Value) -> [Value; 4] {
     std::array::from_fn(|_| changes.clone())
 }
 
 /// The report of a replica that has no connection to these peers.
-fn without(id: u16, lost: &[u16]) -> Value {
+pub(super) fn without(id: u16, lost: &[u16]) -> Value {
     seeing(id, lost, "connected", json!(false))
 }
 
 /// The report of a replica in which one field of these peers differs from the default.
-fn seeing(id: u16, affected: &[u16], field: &str, value: Value) -> Value {
+pub(super) fn seeing(id: u16, affected: &[u16], field: &str, value: Value) -> Value {
     let peers = (0..4).filter(|peer| *peer != id).map(|id| {
         let mut peer = json!({ "id": id, "connected": true, "last_seen_ago_ms": 0 });
         if affected.contains(&id) {
@@ -38,7 +38,7 @@ fn seeing(id: u16, affected: &[u16], field: &str, value: Value) -> Value {
     json!({ "peers": peers.collect::<Vec<_>>() })
 }
 
-fn advice(health: &Health) -> Vec<String> {
+pub(super) fn advice(health: &Health) -> Vec<String> {
     health.advice.iter().map(|advice| advice.describe(health)).collect()
 }
 
@@ -55,6 +55,10 @@ fn assert_degraded(health: &Health, tolerated: usize, text: &str) {
 }
 
 fn judge(observed: Observations) -> Health {
+    judge_named(observed, Replicas::default())
+}
+
+pub(super) fn judge_named(observed: Observations, replicas: Replicas) -> Health {
     let keys = |seeds: std::ops::Range<u8>| {
         seeds.map(|seed| SecretKey::from_seed(&[seed; 32]).public()).collect()
     };
@@ -72,7 +76,7 @@ fn judge(observed: Observations) -> Health {
     };
     let genesis = genesis.checked().expect("a valid genesis");
     let verifier = Verifier::new(genesis, Ed25519);
-    Health::new(observed, &verifier, verifier.epoch(), Replicas::default())
+    Health::new(observed, &verifier, verifier.epoch(), replicas)
 }
 
 #[test]
@@ -97,7 +101,10 @@ fn no_report_makes_a_cluster_healthy_that_executes_nothing() {
     assert_eq!(judge(observe(false, all(json!({})))).verdict, HealthVerdict::Stalled);
     let waiting = judge(observe(false, all(json!({ "no_progress_ms": 9_000 }))));
     assert_eq!((waiting.verdict, waiting.failures_tolerated()), (HealthVerdict::Stalled, 0));
-    assert_eq!(waiting.causes, [HealthCause::NoProgress(9_000)]);
+    assert_eq!(
+        waiting.causes,
+        [HealthCause::Waiting(Awaited::Batch), HealthCause::NoProgress(9_000)]
+    );
 }
 
 #[test]
@@ -105,7 +112,7 @@ fn cut_link_leaves_no_tolerance_even_if_one_end_denies_it() {
     let silent = |ago_ms| seeing(1, &[2], "last_seen_ago_ms", ago_ms);
     for report in [without(1, &[2]), silent(json!(6_000)), silent(Value::Null)] {
         let health = health([json!({}), report, json!({}), json!({})]);
-        assert_degraded(&health, 0, "between replicas 1 and 2:");
+        assert_degraded(&health, 0, "replica 1 reports a cut link");
     }
 }
 
@@ -113,7 +120,7 @@ fn cut_link_leaves_no_tolerance_even_if_one_end_denies_it() {
 fn saturated_link_is_named_with_its_rate() {
     let report = seeing(0, &[2], "saturated_kbit_s", json!(9_540));
     let health = health([report, json!({}), json!({}), json!({})]);
-    assert_degraded(&health, 1, "from replica 0 is saturated, to 2 at 9.5 Mbit/s");
+    assert_degraded(&health, 1, "saturated links to 1 of its peers, at 9.5 Mbit/s");
 }
 
 #[test]
@@ -155,8 +162,8 @@ fn local_clock_decides_between_two_halves() {
         let clocks = [ms, ms, 0, 0].map(|ms| ClockOffset { ms, error_ms: 1 });
         let clocks = (0..).map(ReplicaId).zip(clocks).collect();
         let health = judge(Observations { clocks, ..observe(true, all(json!({}))) });
-        let skew = |id| HealthCause::ClockSkew { replica: ReplicaId(id), ms, tolerance_ms: 10_000 };
-        assert_eq!(health.causes[..2], [skew(0), skew(1)]);
+        let offsets = health.rows.iter().filter_map(|row| Some(row.clock?.ms));
+        assert_eq!(Vec::from_iter(offsets), [ms, ms, 0, 0]);
         assert_degraded(&health, 0, "no majority of the clocks");
     }
 }
@@ -231,7 +238,7 @@ fn restart_in_a_new_cluster_leaves_the_others_participating() {
 fn start_hides_neither_the_outage_of_an_older_cluster_nor_a_liar() {
     let older = judge(observe(false, unconnected([10_000, 10_000, 0, 0])));
     assert_eq!(older.verdict, HealthVerdict::NoQuorum);
-    assert!(matches!(older.causes[..], [HealthCause::Partition(_)]));
+    assert!(matches!(older.causes[..], [HealthCause::Partition(_), HealthCause::Waiting(_)]));
 
     let mut half_down = observe(false, unconnected([60_000, 0, 0, 0]));
     let down = NoResponse { why: String::new(), cause: None, is_refusal: false, is_hung: false };
@@ -251,7 +258,7 @@ fn replicas_that_are_down_are_no_partition() {
     observed.answers.extend([2, 3].map(|id| (ReplicaId(id), Err(down.clone()))));
     let health = judge(observed);
     assert_eq!((health.verdict, health.participating), (HealthVerdict::NoQuorum, 2));
-    assert_eq!(health.causes, []);
+    assert_eq!(health.causes, [HealthCause::Waiting(Awaited::Replicas(1))]);
     assert_eq!(health.advice.last(), Some(&Advice::LostQuorum));
 }
 
@@ -263,7 +270,8 @@ fn false_report_harms_only_its_author() {
     lie["evidence"] = json!([{ "replica": 0, "kind": "commit" }]);
     let health = health([json!({}), json!({}), json!({}), lie]);
     assert_eq!((health.verdict, health.participating), (HealthVerdict::Degraded, 3));
-    assert!(matches!(&health.causes[..], [HealthCause::Partition(sides)] if sides[0].len() == 3));
+    let reported_by = [ReplicaId(3)].into();
+    assert_eq!(health.causes, [HealthCause::Unconfirmed { claim: Claim::CutLink, reported_by }]);
 }
 
 #[test]
@@ -273,8 +281,8 @@ fn clock_is_reported_well_before_the_tolerance_whatever_the_local_clock_says() {
         judge(Observations { clocks: clocks.collect(), ..observe(true, all(json!({}))) }).causes
     };
     let skew = |ms| [HealthCause::ClockSkew { replica: ReplicaId(3), ms, tolerance_ms: 10_000 }];
-    assert_eq!(causes([60_000, 60_000, 60_000, 63_000], 1), skew(3_000));
-    assert_eq!(causes([60_000, 60_000, 60_000, 63_000], 1_000), [], "slow responses");
+    assert_eq!(causes([60_000, 60_000, 60_000, 63_000], 1)[1..], skew(3_000));
+    assert_eq!(causes([0, 0, 0, 3_000], 1_000), [], "slow responses");
     assert_eq!(causes([5, 5, 5, i64::MIN], 1), skew(i64::MIN));
 }
 
@@ -328,7 +336,7 @@ fn lag_ignores_single_replica_that_claims_to_be_far_ahead() {
     assert_eq!(lags, [Some(3), Some(0), Some(0), Some(0)]);
 }
 
-fn flooded_by(sender: Value) -> Value {
+pub(super) fn flooded_by(sender: Value) -> Value {
     json!({ "floods": [{ "from": sender, "ago_ms": 0 }] })
 }
 
@@ -337,7 +345,7 @@ fn replica_counts_as_flooding_only_if_a_correct_one_says_so() {
     let report = || flooded_by(json!({ "replica": 3 }));
     let accused = health([report(), json!({}), json!({}), json!({})]);
     assert_eq!(accused.rows[3].problem, None);
-    assert_degraded(&accused, 1, "according to replica 0:");
+    assert_eq!(accused.verdict, HealthVerdict::Healthy);
 
     let confirmed = health([report(), report(), json!({}), json!({})]);
     assert_degraded(&confirmed, 0, "replica 3 floods the others");
@@ -351,7 +359,7 @@ fn flood_of_an_outsider_is_named_and_leaves_the_cluster_healthy() {
 }
 
 /// The report of a backup at which these parties have waited for a deadline under these primaries.
-fn waiting(pairs: &[(u16, &str)]) -> Value {
+pub(super) fn waiting(pairs: &[(u16, &str)]) -> Value {
     let wait = |(primary, party): &(u16, &str)| {
         json!({
             "primary": primary, "party": party, "client": party, "longest_ms": 8_000,
@@ -362,26 +370,13 @@ fn waiting(pairs: &[(u16, &str)]) -> Value {
 }
 
 #[test]
-fn hostile_party_is_named_for_its_client_and_for_its_replica() {
-    let report = waiting(&[(0, "dune"), (1, "dune"), (3, "acme"), (3, "bolt")]);
-    let primaries = [ReplicaId(0), ReplicaId(1)].into();
-    let parties = vec!["acme".to_owned(), "bolt".to_owned()];
-    let expected = [
-        HealthCause::SlowParty { party: "dune".to_owned(), primaries },
-        HealthCause::SlowPrimary { primary: ReplicaId(3), parties },
-    ];
-    assert_eq!(health(all(report)).causes, expected);
-}
-
-#[test]
-fn hostile_party_cannot_have_a_correct_primary_blamed() {
+fn table_has_only_waits_that_a_correct_replica_reports() {
     let true_report = waiting(&[(0, "dune")]);
     let mut lie = waiting(&[(0, "acme"), (0, "acme"), (0, "bolt"), (0, "bolt")]);
     lie["has_timeout_grown"] = json!(true);
     let health = health([json!({}), true_report.clone(), true_report, lie]);
-    let parties = vec!["dune".to_owned()];
-    assert_eq!(health.causes, [HealthCause::LongWaits { primary: ReplicaId(0), parties }]);
-    assert_eq!(health.verdict, HealthVerdict::Healthy);
+    assert_eq!(Vec::from_iter(health.waits.iter().map(|wait| &wait.party)), ["dune"]);
+    assert_eq!(health.causes, []);
 }
 
 #[test]

@@ -1,17 +1,11 @@
-//! Who makes requests wait: a primary, or the party that has sent them.
-//!
-//! One long wait cannot tell, so we compare. A party that waits under more than `f` primaries waits
-//! under a correct one, so its own requests are the likely cause. A primary under which more than
-//! `f` other parties wait delays an honest one. An overload or a slow link can look like either.
+//! The table of long waits. It leads to no verdict, because the primary, the party, an overload and
+//! an outage of other replicas can all cause the same waits.
 
-use super::{HealthCause, Row};
+use super::Row;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::status::{MAX_WAITING_PARTIES, WaitStatus, highest_credible};
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
-
-/// A wait is suspicious from half the deadline on. A frozen primary causes only one timeout.
-const SUSPICIOUS_TIMEOUTS: u64 = 2;
+use std::collections::BTreeMap;
 
 /// The waits of one party under one primary, as far as a correct backup confirms them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -47,43 +41,4 @@ pub(super) fn confirm(rows: &[Row], committee: Committee) -> Vec<ConfirmedWait> 
         })
     });
     confirmed.collect()
-}
-
-/// Names the likely causes of long waits.
-pub(super) fn explain(
-    waits: &[ConfirmedWait],
-    rows: &[Row],
-    committee: Committee,
-) -> Vec<HealthCause> {
-    let faults = committee.faults();
-    let statuses = || rows.iter().flat_map(|row| &row.answer);
-    let timeouts = statuses().map(|status| status.view_change_timeout_ms);
-    let Some(timeout_ms) = highest_credible(timeouts, faults) else { return Vec::new() };
-    let mut causes = Vec::new();
-    if statuses().filter(|status| status.has_timeout_grown).count() > faults {
-        causes.push(HealthCause::TimeoutGrown { ms: timeout_ms });
-    }
-
-    let mut primaries_of: BTreeMap<&String, BTreeSet<ReplicaId>> = BTreeMap::new();
-    for wait in waits.iter().filter(|wait| wait.longest_ms / SUSPICIOUS_TIMEOUTS >= timeout_ms) {
-        primaries_of.entry(&wait.party).or_default().insert(wait.primary);
-    }
-    let mut parties_of: BTreeMap<ReplicaId, Vec<String>> = BTreeMap::new();
-    for (party, primaries) in primaries_of {
-        if primaries.len() > faults {
-            causes.push(HealthCause::SlowParty { party: party.clone(), primaries });
-            continue;
-        }
-        for primary in primaries {
-            parties_of.entry(primary).or_default().push(party.clone());
-        }
-    }
-    causes.extend(parties_of.into_iter().map(|(primary, parties)| {
-        if parties.len() > faults {
-            HealthCause::SlowPrimary { primary, parties }
-        } else {
-            HealthCause::LongWaits { primary, parties }
-        }
-    }));
-    causes
 }

@@ -130,7 +130,7 @@ function waits(cluster) {
   });
   return card('Long waits', 'reported',
     table('Table of long waits', [columns('Primary', 'Party', 'Client', 'Longest wait', 'Ended views')], rows),
-    h('p.caption', `The last ten minutes, as at least ${cluster.faults + 1} replicas report them. They are no proof: the primary or the party can cause each.`));
+    h('p.caption', `The last ten minutes, as at least ${cluster.faults + 1} replicas report them. They accuse nobody: an outage, an overload, the primary or the party can cause each.`));
 }
 
 function evidence(cluster) {
