@@ -69,7 +69,12 @@ impl Checker {
             self.fail(Invariant::Time, problem);
         }
         if summary.chain != expected.chain || summary.sessions != expected.sessions {
-            let problem = format!("{id:?} has {summary:?} at s{seq}, expected {expected:?}");
+            // A thousand equal sessions would hide the difference.
+            let problem = format!(
+                "{id:?} has {:?} at s{seq}, expected {:?}",
+                summary.without_sessions_of(&expected),
+                expected.without_sessions_of(summary)
+            );
             self.fail(Invariant::Validity, problem);
         }
         let latest = self.inspections.latest_clock.0.saturating_add(self.cluster.tolerance);

@@ -40,6 +40,16 @@ pub struct StateSummary {
     pub sessions: Vec<(Seq, Vec<SessionSummary>)>,
 }
 
+impl StateSummary {
+    pub fn without_sessions_of(&self, other: &StateSummary) -> StateSummary {
+        let mut rest = self.clone();
+        for ((_, own), (_, others)) in rest.sessions.iter_mut().zip(&other.sessions) {
+            own.retain(|session| !others.contains(session));
+        }
+        rest
+    }
+}
+
 #[derive(Clone)]
 struct ReadAnswer {
     result: Blob,
