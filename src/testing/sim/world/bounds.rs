@@ -58,6 +58,8 @@ pub(super) struct Bounds {
     /// When each abandoned lease was first seen in the state.
     abandoned: BTreeMap<LeaseId, Option<Instant>>,
     next_abandoned: Instant,
+    /// When each correct replica was last seen outside a state transfer.
+    had_state_at: BTreeMap<ReplicaId, Instant>,
 }
 
 impl World {
@@ -68,6 +70,7 @@ impl World {
         self.schedule_after(POLL, Task::CheckBounds);
         self.check_timeouts();
         self.check_terms();
+        self.check_transfers();
         self.renew_lease();
         self.abandon_leases();
     }
@@ -124,6 +127,20 @@ impl World {
             self.bounds.view_began = self.now;
         }
         self.bounds.is_entered = self.witness().is_active();
+    }
+
+    /// While the hostile replicas are silent, the cluster needs each correct one. So a client may
+    /// wait for as long as a transfer takes, even if this load does not fill the window (TR-5).
+    fn check_transfers(&mut self) {
+        let replicas = self.reliable_nodes().filter_map(|node| node.replica.as_ref());
+        let current = replicas.filter(|replica| !replica.is_in_transfer()).map(Replica::id);
+        for id in Vec::from_iter(current) {
+            self.bounds.had_state_at.insert(id, self.now);
+        }
+        let longest = self.bounds.had_state_at.values().map(|at| self.now.since(*at)).max();
+        let limit = self.promises().longest_wait;
+        let holds = longest <= Some(limit);
+        self.require_bound(holds, || format!("a state transfer has taken more than {limit}"));
     }
 
     /// Checks how long a correct client has waited for an outcome.

@@ -25,12 +25,10 @@ const LAST_SESSION: SessionId = SessionId { process: ProcessId(u128::MAX), born:
 /// Above the leases of all other clients.
 const FIRST_LEASE: u64 = 1 << 32;
 
-/// The nested keys, and the size of their values.
-const LEVELS: u64 = 200;
+/// The nested keys, and the size of their values. Many more levels would put the client into debt
+/// (WK-2), which the checker's model does not count.
+const LEVELS: u64 = 150;
 const LEVEL_BYTES: usize = 20_000;
-
-/// The last nested key changes this often, so nearly every batch changes all levels above it.
-const CHANGE_INTERVAL: Span = Span::milliseconds(20);
 
 /// A request before it is signed.
 struct Draft {
@@ -73,15 +71,13 @@ impl World {
         if self.healed.is_some() {
             return;
         }
-        if nth == 2 {
-            self.schedule_after(CHANGE_INTERVAL, Task::RunHostileClient { hostile: nth });
-            return self.write_nested_key(nth);
-        }
         self.schedule_after(PAUSE, Task::RunHostileClient { hostile: nth });
 
         // In the last quarter, arbitrary requests meet a cluster that is nearly idle.
         let is_calm = self.now.0 > self.plan.heals_at.0 / 4 * 3;
-        if nth == 0 && !is_calm {
+        if nth == 2 {
+            self.write_nested_key(nth);
+        } else if nth == 0 && !is_calm {
             self.depose_correct_primary(nth);
         } else if !is_calm || self.hostile[nth].random.in_thousand(50) {
             self.send_arbitrary_request(nth);
@@ -91,11 +87,13 @@ impl World {
     /// Writes `a`, `aa`, `aaa` and so on, and then the longest key again and again. A download
     /// learns of each level only from the one above, so it can ask for only one part at a time.
     fn write_nested_key(&mut self, nth: usize) {
-        let level = self.hostile[nth].number.min(LEVELS);
+        let number = self.hostile[nth].number;
+        self.hostile[nth].number += 1;
+        let level = number.min(LEVELS);
         let key = [OWN_PREFIX, &vec![b'a'; level as usize]].concat();
         let value = vec![b'+'; if level < LEVELS { LEVEL_BYTES } else { 1 }];
         let put = KvOperation::put(&key, &value).to_bytes().into();
-        let draft = Draft::new(self.new_hostile_session(nth), 1, vec![put]);
+        let draft = Draft::new(SessionId::first(ProcessId(0)), number, vec![put]);
         self.send_draft(nth, draft, &Vec::from_iter(self.replicas()));
     }
 
