@@ -20,7 +20,7 @@ use quorate_message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verifie
 use quorate_state::tree::{Cuts, Part, PartError, Path, Tree, TreeDownload};
 use std::collections::BTreeSet;
 
-/// Approximate maximum bytes of one part.
+/// Maximum bytes of a part, unless it is a single value.
 const PART_BYTES: usize = parameters::PART_BYTES as usize;
 
 /// A state transfer in progress.
@@ -47,8 +47,8 @@ impl Transfer {
 
     /// Turns to a later checkpoint. Keeps the fetched parts.
     fn retarget(self, target: Verified<CheckpointCertificate>) -> Transfer {
-        let assembly = self.assembly.retarget(target.digest());
-        Transfer { cuts: self.cuts, ..Transfer::new(target, assembly) }
+        let assembly = self.assembly.retarget(target.digest(), &self.cuts);
+        Transfer::new(target, assembly)
     }
 
     /// Returns the peers that may have the state.
@@ -91,7 +91,7 @@ impl Transfer {
         part: &Part,
         members: Committee,
     ) -> Result<(), Reject> {
-        let accepted = self.assembly.missing_in(path, part).and_then(|missing| {
+        let accepted = self.assembly.missing_in(path, part, PART_BYTES).and_then(|missing| {
             missing.into_iter().try_for_each(|(path, part)| self.assembly.accept(&path, part))
         });
         match accepted {

@@ -54,7 +54,7 @@ impl Cuts {
         path: &Path,
         part: &Part,
     ) {
-        self.branches.retain(|branch, _| download.is_open(branch));
+        self.forget_completed(download, path);
         if !download.is_open(path) {
             return;
         }
@@ -82,6 +82,22 @@ impl Cuts {
                 *audience = Audience::All;
             }
         }
+    }
+
+    /// A part can complete the branches in its subtree, and those above it.
+    fn forget_completed(&mut self, download: &TreeDownload, path: &Path) {
+        let is_complete = |branch: &Path| !download.is_open(branch);
+        let below = self.branches.range(path.clone()..path.end_of_region());
+        let below = below.map(|(branch, _)| branch.clone()).filter(is_complete);
+        let above = (0..path.depth()).rev().map(|depth| path.up_to(depth)).take_while(is_complete);
+        for branch in Vec::from_iter(below.chain(above)) {
+            self.branches.remove(&branch);
+        }
+    }
+
+    /// Whether the cuts below this branch count only for some sources.
+    pub(super) fn is_unconfirmed(&self, branch: &Path) -> bool {
+        matches!(self.branches.get(branch), Some(Audience::Only(_)))
     }
 
     /// The first `limit` subtrees for each source. Each subtree comes with the sources that may be
@@ -115,7 +131,7 @@ impl Cuts {
         let cut_by_others = self
             .branches
             .range::<Path, _>(start..missing)
-            .find(|(branch, audience)| !audience.has(source) && download.is_open(branch));
+            .find(|(_, audience)| !audience.has(source));
         Some(cut_by_others.map_or(missing, |(branch, _)| branch))
     }
 }

@@ -1,5 +1,6 @@
 //! Downloads a tree from other replicas in parts.
 
+use super::cuts::Cuts;
 use super::node::{Branch, Leaf, Node, Slot};
 use super::outline::{self, Digests, InvalidShape, Item};
 use super::part::Part;
@@ -103,6 +104,9 @@ pub enum PartError {
     /// The part does not belong to any tree.
     #[error("the part is malformed: {0}")]
     InvalidShape(#[from] InvalidShape),
+    /// The part is larger than was asked for.
+    #[error("the part is too large")]
+    TooLarge,
     /// The part contains only a digest.
     #[error("the part has no content")]
     WithoutContent,
@@ -170,11 +174,12 @@ impl TreeDownload {
         match (piece, self.earlier) {
             (Some(Piece::Whole(node)), Some(_)) => (Some(node.changed()), max_bytes),
             (Some(Piece::Whole(Node::Leaf(_))), None) => (None, max_bytes),
+            (Some(Piece::Whole(Node::Branch(_))), None) => (None, max_bytes.min(COMPARISON_BYTES)),
             // Only the digests of unchanged subtrees are sent.
             (Some(Piece::BranchHead(head, _)), _) => (Some(head.changed), max_bytes),
-            _ if self.local_pieces_below(path).next().is_none() => (None, max_bytes),
-            // Parts of the subtree were downloaded for another target.
-            (_, earlier) => (earlier, max_bytes.min(COMPARISON_BYTES)),
+            (None, _) if self.local_pieces_below(path).next().is_none() => (None, max_bytes),
+            // These pieces are not worth a comparison: a faulty source may have scattered them.
+            (None, earlier) => (earlier, max_bytes),
         }
     }
 
@@ -201,7 +206,16 @@ impl TreeDownload {
     ///
     /// Usually, that is the part itself. But another source may have been quicker, and have sent
     /// only the top of the subtree. That must not make this part worthless.
-    pub fn missing_in(&self, path: &Path, part: &Part) -> Result<Vec<(Path, Part)>, PartError> {
+    pub fn missing_in(
+        &self,
+        path: &Path,
+        part: &Part,
+        max_bytes: usize,
+    ) -> Result<Vec<(Path, Part)>, PartError> {
+        // One value may exceed any request. Any other large part could bring countless cuts.
+        if part.items.len() > 1 && part.encoded_bytes() > max_bytes {
+            return Err(PartError::TooLarge);
+        }
         if self.missing.contains_key(path) {
             return Ok(vec![(path.clone(), part.clone())]);
         }
@@ -259,7 +273,10 @@ impl TreeDownload {
     }
 
     /// Continues with another target, and reuses the downloaded data.
-    pub fn retarget(self, target: Digest) -> TreeDownload {
+    ///
+    /// A branch that is kept brings its cuts back, for all sources. So of those whose cuts are
+    /// unconfirmed, only the complete slots are kept.
+    pub fn retarget(self, target: Digest, cuts: &Cuts) -> TreeDownload {
         let TreeDownload { open, local, earlier, complete, parts, bytes, target: former, .. } =
             self;
         let mut local = local;
@@ -269,7 +286,10 @@ impl TreeDownload {
             local.insert(Path::root(), LocalPiece { digest: former, piece });
         }
         for (path, open) in open {
-            open.save(path, &mut local);
+            open.save(path.clone(), &mut local);
+            if cuts.is_unconfirmed(&path) {
+                local.remove(&path);
+            }
         }
         TreeDownload { parts, bytes, ..TreeDownload::begin(target, local, earlier) }
     }

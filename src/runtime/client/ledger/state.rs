@@ -268,13 +268,18 @@ impl Download<'_> {
     /// Verifies and saves what is still missing of a part.
     fn add_part(&mut self, path: &Path, part: &Part) -> Result<(), LedgerError> {
         let Some(tree) = self.replay.download() else { return Ok(()) };
-        let missing =
-            tree.missing_in(path, part).map_err(|why| ReplayError::Part(self.seq, why))?;
+        let missing = tree
+            .missing_in(path, part, LEDGER_PART_BYTES)
+            .map_err(|why| ReplayError::Part(self.seq, why))?;
         for (path, part) in missing {
             let record = LedgerRecord::Part(path, part);
             self.replay.apply(record.clone())?;
             (self.save)(&record)?;
-            self.progress_at = Instant::now();
+
+            // Once a quorum lacks the state, all who send it may be faulty, and do so node by node.
+            if self.gone.len() < self.sources.committee().quorum() {
+                self.progress_at = Instant::now();
+            }
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ impl SharedDownload {
     }
 
     fn add(&mut self, from: u16, path: &Path, part: &Part) -> Result<(), PartError> {
-        for (path, part) in self.download.missing_in(path, part)? {
+        for (path, part) in self.download.missing_in(path, part, LIMIT)? {
             self.download.accept(&path, part).expect("a valid part of a missing subtree");
         }
         let members = Committee::new(4).expect("a valid size");
@@ -63,6 +63,15 @@ impl SharedDownload {
     }
 }
 
+fn hide(part: &mut Part, is_hidden_leaf: impl Fn(&Item) -> bool) {
+    let digests = super::super::outline::digests(&part.items).expect("a valid shape");
+    for (item, digest) in part.items.0.iter_mut().zip(digests) {
+        if is_hidden_leaf(item) {
+            *item = Item::Hidden(digest);
+        }
+    }
+}
+
 fn shared(target: &Tree, base: Tree) -> SharedDownload {
     SharedDownload { download: TreeDownload::later(target.digest(), base), cuts: Cuts::default() }
 }
@@ -77,19 +86,34 @@ fn cuts_of_a_stingy_source_cost_the_others_no_request() {
         target.put(&key.to_be_bytes(), Blob::from("new"), Seq(2));
     }
     let mut part = target.part(&Path::root(), LIMIT).expect("a root");
-    let digests = super::super::outline::digests(&part.items).expect("a valid shape");
-    for (item, digest) in part.items.0.iter_mut().zip(digests) {
-        if matches!(item, Item::Leaf { changed: Seq(2), .. }) {
-            *item = Item::Hidden(digest);
-        }
-    }
+    hide(&mut part, |item| matches!(item, Item::Leaf { changed: Seq(2), .. }));
 
     let mut shared = shared(&target, base.clone());
+    let too_large = shared.download.missing_in(&Path::root(), &part, 256 << 10);
+    assert_eq!(too_large.err(), Some(PartError::TooLarge));
     shared.add(0, &Path::root(), &part).expect("a valid part");
     assert_eq!(shared.wanted_from(0).len(), 1_000);
     let wrong = base.part(&Path::root(), 0).expect("a root");
     assert_eq!(shared.add(2, &Path::root(), &wrong), Err(PartError::WrongDigest));
     assert_eq!(shared.finish_with(1, &target), 1);
+}
+
+/// SY-2, SY-3: the others have deleted the state by the time that source 0 answers. It sends all
+/// branches, and every tenth value.
+#[test]
+fn cuts_of_a_stingy_source_do_not_outlive_their_target() {
+    let mut target = Tree::new();
+    for key in 0..1_000u16 {
+        target.put(&key.to_be_bytes(), Blob::from("new"), Seq(2));
+    }
+    let mut part = target.part(&Path::root(), LIMIT).expect("a root");
+    hide(&mut part, |item| matches!(item, Item::Leaf { key, .. } if key[1] % 10 != 0));
+    let mut shared = shared(&target, Tree::new());
+    shared.add(0, &Path::root(), &part).expect("a valid part");
+
+    target.put(b"later", Blob::default(), Seq(3));
+    let download = shared.download.retarget(target.digest(), &shared.cuts);
+    assert_eq!(SharedDownload { download, cuts: Cuts::default() }.finish_with(1, &target), 1);
 }
 
 /// SY-2: otherwise, each correct source would send the same parts.
@@ -170,12 +194,20 @@ proptest! {
         assert_same(&fetched, &target);
     }
 
+    #[test]
+    fn part_of_a_correct_source_is_never_too_large(all in changes(80), max_bytes in 700..3000usize) {
+        let target = tree_of(&all);
+        let part = target.part(&Path::root(), max_bytes).expect("a root");
+        prop_assert!(part.encoded_bytes() <= max_bytes);
+    }
+
     /// Each step asks a source, and may deliver one of the answers that are on their way.
     #[test]
     fn any_source_completes_a_download_after_overlapping_parts(
         common in changes(40),
         other in changes(40),
         steps in prop::collection::vec((0..3u16, 0..1000usize, 0..8usize), 0..30),
+        later in changes(3),
     ) {
         let base = tree_of(&common);
         let mut target = base.clone();
@@ -191,6 +223,11 @@ proptest! {
                 let result = shared.add(from, &path, &part);
                 prop_assert!(matches!(result, Ok(()) | Err(PartError::Unrequested)));
             }
+        }
+        if !later.is_empty() {
+            change(&mut target, &later, 300);
+            let download = shared.download.retarget(target.digest(), &shared.cuts);
+            shared = SharedDownload { download, cuts: Cuts::default() };
         }
         shared.finish_with(0, &target);
     }
@@ -211,7 +248,7 @@ proptest! {
             fetch_some(&mut download, &target, max_bytes, *fetched);
             change(&mut target, all, first);
             first += 100;
-            download = download.retarget(target.digest());
+            download = download.retarget(target.digest(), &Cuts::default());
         }
         assert_same(&fetch(download, &target, max_bytes), &target);
     }
@@ -345,7 +382,7 @@ fn download_from_earlier_state_survives_change_of_target() {
     while download.progress().bytes < at_once / 2 {
         fetch_some(&mut download, &older, 16 << 10, 1);
     }
-    let redirected = fetched_bytes(download.retarget(newer.digest()), &newer);
+    let redirected = fetched_bytes(download.retarget(newer.digest(), &Cuts::default()), &newer);
     assert!(redirected < at_once + at_once / 8, "{redirected} bytes, and at once {at_once}");
 }
 
@@ -368,7 +405,7 @@ fn downloaded_data_is_reused_for_new_target() {
         fetch_some(&mut download, &older, 16 << 10, 1);
     }
     let before = download.progress();
-    let mut download = download.retarget(newer.digest());
+    let mut download = download.retarget(newer.digest(), &Cuts::default());
     while !download.is_complete() {
         fetch_some(&mut download, &newer, 16 << 10, 1);
     }
@@ -384,7 +421,8 @@ fn complete_download_can_continue_with_new_target() {
     let older = grown(500);
     let mut newer = older.clone();
     newer.put(b"one more", Blob::from("new"), Seq(2));
-    let mut download = TreeDownload::new(older.digest(), older.clone()).retarget(newer.digest());
+    let mut download =
+        TreeDownload::new(older.digest(), older.clone()).retarget(newer.digest(), &Cuts::default());
     assert!(!download.is_complete());
     while !download.is_complete() {
         fetch_some(&mut download, &newer, 64 << 10, 1);
