@@ -4,7 +4,7 @@ use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::{Fetch, Parameters, PeerMessage};
 use quorate_replica::ReplicaSettings;
 use std::collections::BTreeMap;
-use world::{Cluster, Flight, R0, Signatures, World, put};
+use world::{Cluster, Flight, R0, R3, Signatures, World, put};
 
 const LATENCY: Span = Span::milliseconds(10);
 
@@ -18,6 +18,8 @@ enum Backlog {
     DeepChange,
     /// Many small keys.
     WideState,
+    /// Values of which none fits into a part with others.
+    LargeValues,
     /// Batches that are too large to come with their certificates.
     Batches,
 }
@@ -62,7 +64,7 @@ fn write(world: &mut World, puts: &[Vec<u8>]) {
 fn leave_behind(size: u16, victim: ReplicaId, backlog: Backlog) -> World {
     let parameters = match backlog {
         Backlog::Batches => Parameters::default(),
-        Backlog::DeepChange | Backlog::WideState => world::parameters(),
+        _ => world::parameters(),
     };
     let signatures = Signatures::Modelled { forgeable: Vec::new() };
     let cluster = Cluster::with_signatures(size, 1, parameters, signatures);
@@ -79,6 +81,7 @@ fn leave_behind(size: u16, victim: ReplicaId, backlog: Backlog) -> World {
             Backlog::WideState => {
                 (0..250).map(|key| put(&format!("{round}{key}"), &"x".repeat(100))).collect()
             }
+            Backlog::LargeValues => vec![put(&round.to_string(), &"x".repeat(300_000))],
             Backlog::Batches => vec![put("key", &"x".repeat(4_200))],
         };
         write(&mut world, &puts);
@@ -127,6 +130,18 @@ fn compare_with_dead_sources(size: u16, faulty: &[u16], backlog: Backlog) {
         let time = time_to_catch_up(size, faulty, backlog, tactic);
         println!("{backlog:?}, {faulty:?} of {size}, {tactic:?}: {time}, and {dead} if dead");
         assert!(time <= dead.times(2).plus(Span::seconds(2)));
+    }
+}
+
+/// SY-2: the defence against stingy sources must not leave all values to the first correct one.
+#[test]
+fn large_values_are_fetched_from_all_peers() {
+    let mut world = leave_behind(4, R3, Backlog::LargeValues);
+    world.hold(|flight| matches!(&flight.message, PeerMessage::Part(.., part) if part.encoded_bytes() > 300_000));
+    world.wait("values are on their way", |world| !world.held.is_empty());
+    for peer in 0..3 {
+        let values = world.held.iter().filter(|flight| flight.from.0 == peer).count();
+        assert!((1..=4).contains(&values), "replica {peer} sends {values}");
     }
 }
 

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// Maximum open downloads of one kind from one peer.
 pub(super) const MAX_OPEN: usize = 8;
 
-/// Maximum bytes of these downloads, if each is as large as the peer's last response.
+/// Maximum bytes of these downloads, if each is as large as we expect from that peer.
 const MAX_OPEN_BYTES: usize = 2 << 20;
 
 /// The assumed size of a peer's first response.
@@ -88,7 +88,7 @@ struct Request {
 #[derive(Default)]
 struct Source {
     open: Vec<Request>,
-    last_bytes: Option<usize>,
+    expected_bytes: Option<usize>,
     /// When a response, a proposal or a piece of a large message last arrived.
     delivered_at: Option<Instant>,
     /// When a large proposal, or a piece of a large message, last arrived.
@@ -109,7 +109,7 @@ impl Source {
 
     fn has_room(&self, kind: Kind) -> bool {
         let open = self.open_of(kind).count();
-        let bytes = open * self.last_bytes.unwrap_or(FIRST_BYTES);
+        let bytes = open * self.expected_bytes.unwrap_or(FIRST_BYTES);
         open < MAX_OPEN && bytes < MAX_OPEN_BYTES
     }
 
@@ -238,9 +238,16 @@ impl Sources {
         };
         source.response_time = now.since(source.open.remove(place).asked);
         source.remembered_until = now.plus(source.response_time.times(MEMORY_FACTOR));
-        source.last_bytes = Some(bytes);
+
+        // One small response among large ones must not fill a slow link with eight more of these.
+        source.expected_bytes = Some(bytes.max(source.expected_bytes.unwrap_or(0) / 2));
         source.delivered_at = Some(now);
         true
+    }
+
+    /// Leaves a peer room for only two downloads, until its responses turn out to be small.
+    pub(super) fn expect_large_responses(&mut self, from: ReplicaId) {
+        self.sources.entry(from).or_default().expected_bytes = Some(MAX_OPEN_BYTES / 2);
     }
 
     /// Forgets the downloads that a peer has declined. Returns whether there was one.
@@ -425,7 +432,7 @@ mod audit {
         fn audit(&self, audit: &mut Audit) {
             fields!(audit, self => Source {
                 counted: open;
-                fixed: last_bytes, delivered_at, piece_at, proposal_at, response_time, remembered_until, proposed;
+                fixed: expected_bytes, delivered_at, piece_at, proposal_at, response_time, remembered_until, proposed;
             });
             for kind in KINDS {
                 let alike = open.iter().filter(|request| request.download.kind() == kind);
@@ -516,7 +523,7 @@ mod tests {
     #[test]
     fn large_responses_leave_room_for_fewer_downloads() {
         let mut sources = sources();
-        for (first, bytes, expected) in [(0, 1 << 20, 2), (100, 1, MAX_OPEN)] {
+        for (first, bytes, expected) in [(0, 1 << 20, 2), (100, 1, 4), (200, 1, MAX_OPEN)] {
             sources.on_declined(ReplicaId(1), |_| true, Instant(0));
             ask(&mut sources, first, &[1], 0);
             sources.on_response(ReplicaId(1), &item(first), bytes, Instant(0));

@@ -14,7 +14,6 @@ use crate::observation::Observation;
 use crate::serve::deferred::DeferredAnswer;
 use crate::{Chore, Effects, Notice, To};
 use quorate_core::types::{Committee, Instant, ReplicaId, Seq};
-use quorate_core::wire;
 use quorate_message::parameters;
 use quorate_message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verified};
 use quorate_state::tree::{Cuts, Part, PartError, Path, Tree, TreeDownload};
@@ -81,6 +80,12 @@ impl Transfer {
             fetches.push((source, Fetch::Part(seq, path, since, bytes)));
         }
         fetches
+    }
+
+    /// Whether a part of this size has left its subtree incomplete, although it had much room.
+    fn has_ended_early(&self, path: &Path, bytes: usize) -> bool {
+        let (_, requested) = self.assembly.query(path, PART_BYTES);
+        self.assembly.is_open(path) && bytes + PART_BYTES / 2 < requested
     }
 
     /// Adds what is still missing of a part.
@@ -175,13 +180,20 @@ impl Synchroniser {
         replica: &Observation<'_>,
         out: &mut Effects,
     ) -> Result<(), Reject> {
-        if !self.on_response(from, &Download::Part(seq, path.clone()), wire::size(&part), replica) {
+        let bytes = part.encoded_bytes();
+        if !self.on_response(from, &Download::Part(seq, path.clone()), bytes, replica) {
             return Err(Reject::Unrequested);
         }
         let result = match self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq) {
             Some(transfer) => transfer.add_part(from, &path, &part, replica.epoch.committee()),
             None => Err(Reject::Unrequested),
         };
+
+        // A correct peer ends a part early if the next values are large. For now, only it may be
+        // asked for them, and it must leave some for the others.
+        if self.transfer.as_ref().is_some_and(|transfer| transfer.has_ended_early(&path, bytes)) {
+            self.sources.expect_large_responses(from);
+        }
 
         // Even a useless answer has made room at its source.
         self.continue_transfer(replica, out);

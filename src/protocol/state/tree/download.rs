@@ -240,7 +240,7 @@ impl TreeDownload {
     }
 
     /// Whether a branch with incomplete slots is at this path.
-    pub(super) fn is_open(&self, path: &Path) -> bool {
+    pub fn is_open(&self, path: &Path) -> bool {
         self.open.contains_key(path)
     }
 
