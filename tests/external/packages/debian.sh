@@ -149,7 +149,7 @@ rm -r "$root/etc/systemd/system/quorate-gateway.service.d"
 as_root systemctl daemon-reload
 create_parties
 as_operator "quorate snapshot restore /var/lib/old-quorate/quorate-snapshots/snapshots/*.snapshot /var/lib/old-quorate/quorate-ledger/ledger \
-    --cluster /etc/quorate-old/config/cluster.toml --name trade --party *.party --dir out" >/dev/null
+    --cluster /var/lib/old-quorate/quorate-replica/cluster.toml --name trade --party *.party --dir out" >/dev/null
 start_parties
 await "the restored cluster has the data" 120 prints works etcdctl_on_socket get acme/etcd
 await "its ledger begins with the first batch" 60 as_operator \
