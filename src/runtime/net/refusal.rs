@@ -28,7 +28,10 @@ pub enum ConnectionRefusal {
     )]
     NotListedYet,
     /// Another member answered than the one at the dialed address (X2).
-    #[error("it is {found}, but {expected} was expected: check the addresses in the cluster file")]
+    #[error(
+        "it is {found}, but {expected} was expected: check the addresses in the cluster file, and \
+         under [addresses] in the configuration"
+    )]
     WrongPrincipal {
         /// The dialed member.
         expected: Principal,
