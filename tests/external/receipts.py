@@ -700,6 +700,14 @@ def check_restore(cluster):
         Path("unrelated.toml").write_text(text)
         judge(case, UNUSABLE, undone, old_file, f"{trusted} --restored unrelated.toml")
 
+    # For all that the new cluster's file shows, any other cluster may be an earlier ancestor.
+    assert "WARNING" not in errors, errors
+    ancestor = ROOT / "tests/fixtures/v3/cluster"
+    ancestor_id = decode((ancestor / "receipt").read_bytes()).cluster.hex()
+    options = f"--cluster-id {ancestor_id} --config new/config/client-0.toml".split()
+    found, _, errors = run_binary([ancestor / "receipt", "--cluster", ancestor / "cluster.toml", *options])
+    assert found == VALID and "may have been undone" in errors, f"after two restores: {found} {errors}"
+
     # A restore that only the sender's file claims is not believed.
     claim = re.search(r"(?s)\[restored\].*?\n\n", new_file)[0]
     Path("sent.receipt").write_bytes(undone)

@@ -191,6 +191,15 @@ impl Verify {
             return Ok(None);
         }
         let config = globals.config()?;
+        let origin = config.cluster.origin.as_ref();
+        if config.cluster.id() != old && origin.is_some_and(|origin| origin.cluster != old) {
+            note!(
+                "WARNING: your cluster was restored, but not directly from cluster {}. If it descends \
+                 from that one, the operation may have been undone: pass the file of the direct \
+                 successor as --restored",
+                old.0.short()
+            );
+        }
         Ok(RestorePoint::of(config.cluster, config.cluster_path, old))
     }
 
