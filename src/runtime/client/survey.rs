@@ -90,12 +90,14 @@ fn without_times<T>(responses: Responses<Timed<T>>) -> Responses<T> {
 
 /// Whether the cluster refuses this client: its genesis or its key does not belong to the cluster.
 ///
-/// This is so if no replica responds and `W` refuse. One of these is correct.
+/// This is so if a quorum refuses, or if no replica responds and `W` refuse, of which one is correct.
 pub fn is_refused<T>(responses: &Responses<T>, committee: Committee) -> bool {
     let refusals = responses
         .values()
         .filter(|response| response.as_ref().is_err_and(|failure| failure.is_refusal));
-    responses.values().all(Result::is_err) && refusals.count() >= committee.weak_quorum()
+    let does_any_respond = responses.values().any(Result::is_ok);
+    let needed = if does_any_respond { committee.quorum() } else { committee.weak_quorum() };
+    refusals.count() >= needed
 }
 
 /// Asks every replica for its status or its evidence.

@@ -48,14 +48,16 @@ impl Advice {
                  them; see {}",
                 Runbook::NoProgress
             ),
-            Advice::OldClusterFile => String::from(
+            Advice::OldClusterFile => format!(
                 "if replicas were replaced or moved, this cluster.toml may be too old: replace it \
-                 with a current one of your party",
+                 with a current one of your party, or see {}",
+                Runbook::ChangedAddresses
             ),
             Advice::LostQuorum => format!(
                 "if the data of these replicas is gone for good, do not touch the other disks, and \
-                 follow {}",
-                Runbook::LostQuorum
+                 follow {}. If they have moved, see {}",
+                Runbook::LostQuorum,
+                Runbook::ChangedAddresses
             ),
         }
     }
@@ -83,7 +85,7 @@ pub(super) fn advise(
         .filter_map(|row| Some(Advice::Replica(row.id, row.problem?)));
     let may_be_lost = |row: &&Row| match &row.answer {
         Ok(_) => row.has_lost_key(),
-        Err(silence) => !silence.is_refusal,
+        Err(silence) => !silence.is_refusal && !row.is_reached_only_by_peers(rows, committee),
     };
     let lost = rows.iter().filter(may_be_lost).count();
     let for_cluster = match verdict {
@@ -119,7 +121,14 @@ fn describe_repair(id: ReplicaId, problem: ReplicaProblem, health: &Health) -> S
         }
         ReplicaProblem::Unreachable => {
             let address = replicas.addresses.get(&id).map_or("its address", String::as_str);
-            format!("start replica {name}, or restore the network to {address}: {error}")
+            if row.is_reached_only_by_peers(&health.rows, health.committee) {
+                format!(
+                    "this client cannot reach replica {name}, but its peers can: check the address \
+                     {address}, and the network to it: {error}"
+                )
+            } else {
+                format!("start replica {name}, or restore the network to {address}: {error}")
+            }
         }
         ReplicaProblem::Unresponsive => format!(
             "replica {name} accepts connections but does not respond: its disk hangs, or it is \

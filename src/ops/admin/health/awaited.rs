@@ -19,11 +19,13 @@ pub enum Awaited {
 }
 
 impl Awaited {
-    /// Returns `None` if a quorum participates, and too few replicas report that they wait.
+    /// Returns `None` if a quorum may participate, and too few replicas report that they wait.
     pub(super) fn find(rows: &[Row], committee: Committee, window: u64) -> Option<Awaited> {
         let participating = rows.iter().filter(|row| row.problem.is_none()).count();
         if participating < committee.quorum() {
-            return Some(Awaited::Replicas(committee.quorum() - participating));
+            let unseen = rows.iter().filter(|row| row.is_reached_only_by_peers(rows, committee));
+            let missing = committee.quorum().saturating_sub(participating + unseen.count());
+            return (missing > 0).then_some(Awaited::Replicas(missing));
         }
         let statuses = rows.iter().flat_map(|row| &row.answer);
         let reported = Vec::from_iter(statuses.filter_map(|status| Awaited::by(status, window)));

@@ -26,7 +26,7 @@ pub enum Claim {
 pub enum HealthCause {
     /// So many replicas report that they have no voting key that the rest is no quorum.
     KeysLost(Vec<ReplicaId>),
-    /// The replicas that respond need a state that none of them has.
+    /// At least `W` replicas respond, and need a state that none of them has.
     StateLost { do_all_respond: bool },
     /// `W` replicas report a flood of TLS records or connections.
     Flood { from: FloodSender },
@@ -47,7 +47,7 @@ pub enum HealthCause {
     /// At least half of the clocks differ from the median, so the median may be wrong.
     ClocksSplit,
     /// The median of the clocks is this far ahead of this host's.
-    AgreedTimeSkew { ms: i64 },
+    AgreedTimeSkew { ms: i64, do_replicas_agree: bool },
     /// A replica's clock differs from the median.
     ClockSkew { replica: ReplicaId, ms: i64, tolerance_ms: u64 },
     /// The service's data has nearly reached its limit.
@@ -98,12 +98,13 @@ impl HealthCause {
     }
 
     /// Whether the cluster counts as degraded. The flood of a client or an outsider costs it no
-    /// tolerance, and must not let them fail the operators' health checks.
+    /// tolerance, and must not let them fail the operators' health checks. Nor must this host's clock.
     pub(super) fn degrades(&self) -> bool {
         !matches!(
             self,
             HealthCause::TimeoutGrown { .. }
                 | HealthCause::PastDiskDamage { .. }
+                | HealthCause::AgreedTimeSkew { do_replicas_agree: true, .. }
                 | HealthCause::Flood { from: FloodSender::Client(_) | FloodSender::Address(_) }
                 | HealthCause::Unconfirmed { claim: Claim::Flood, .. }
         )
@@ -237,7 +238,7 @@ impl HealthCause {
                 "no majority of the clocks agrees, so the agreed time may be wrong: compare all \
                  clocks with a time source",
             ),
-            HealthCause::AgreedTimeSkew { ms } => format!(
+            HealthCause::AgreedTimeSkew { ms, .. } => format!(
                 "the agreed time follows the replicas' clocks, which are {} this host's: compare \
                  both with a time source",
                 describe_offset(*ms)
@@ -349,7 +350,8 @@ fn find_dead_end(rows: &[Row], committee: Committee) -> Option<HealthCause> {
         status.in_state_transfer && (status.diverged || status.executed < status.stable)
     };
     let statuses = || rows.iter().flat_map(|row| &row.answer);
-    let is_lost = statuses().any(needs_state)
+    let is_lost = statuses().count() >= committee.weak_quorum()
+        && statuses().any(needs_state)
         && statuses().all(|status| needs_state(status) || status.executed == 0);
     let do_all_respond = statuses().count() == committee.size();
     is_lost.then_some(HealthCause::StateLost { do_all_respond })

@@ -5,7 +5,7 @@ use quorate_client::internal::ClockOffset;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use std::collections::BTreeMap;
 
-/// A replica's clock is reported if it is off by the time tolerance divided by this.
+/// A clock is reported if it is off by the time tolerance divided by this.
 const SKEW_DIVISOR: u64 = 4;
 
 type Clocks = BTreeMap<ReplicaId, ClockOffset>;
@@ -28,8 +28,9 @@ pub(super) fn find_causes(
     let mut causes = Vec::new();
     // The agreed time follows the median. Unlike the time of the last batch, that also advances in
     // an idle or stalled cluster.
-    if least_distance_ms(median) > tolerance_ms {
-        causes.push(HealthCause::AgreedTimeSkew { ms: median.ms });
+    if is_skewed(median) {
+        let do_replicas_agree = skewed.is_empty();
+        causes.push(HealthCause::AgreedTimeSkew { ms: median.ms, do_replicas_agree });
         // A clock that agrees with this host's may be the only right one.
         skewed.retain(|id, _| is_skewed(clocks[id]));
     }

@@ -49,7 +49,9 @@ fn find_mistake(Outage { name, observed, cause, runbook, named }: Outage) -> Opt
         "other parties are named"
     } else if needs_restore && !found_in(&during, &PROMISES_OF_A_REPAIR).is_empty() {
         "a repair is promised that cannot end"
-    } else if !needs_restore && !found_in(&during, &["does not end by itself"]).is_empty() {
+    } else if !needs_restore
+        && !found_in(&during, &["does not end by itself", "Restore the"]).is_empty()
+    {
         "a needless restore is advised"
     } else if !found_in(&after, &PARTIES).iter().all(|party| named.contains(party)) {
         "another party is named afterwards"
@@ -61,9 +63,25 @@ fn find_mistake(Outage { name, observed, cause, runbook, named }: Outage) -> Opt
 
 #[test]
 fn refused_client_does_not_call_the_cluster_unavailable() {
-    let lines = lines(refused());
-    assert!(lines[0].starts_with("REFUSED"), "{lines:?}");
-    assert!(found_in(&lines, &["0 of 4", "waiting"]).is_empty(), "{lines:?}");
+    for ids in [&[0, 1, 2, 3][..], &[0, 1, 2]] {
+        let lines = lines(refused_by(ids, all(json!({}))));
+        assert!(lines[0].starts_with("REFUSED"), "{lines:?}");
+        assert!(found_in(&lines, &["0 of 4", "waiting"]).is_empty(), "{lines:?}");
+    }
+}
+
+#[test]
+fn replicas_that_their_peers_reach_are_neither_awaited_nor_lost() {
+    let busy = working(all(json!({ "no_progress_ms": 20 })));
+    let lines = lines(out_of_reach(&[2, 3], busy));
+    assert!(found_in(&lines, &["is waiting", "Lost quorum"]).is_empty(), "{lines:?}");
+}
+
+#[test]
+fn wrong_clock_of_this_host_degrades_the_cluster_only_if_a_replica_shares_it() {
+    let verdict = |hours| judge_named(hours_ahead(hours), Replicas::default()).verdict;
+    assert_eq!(verdict([1, 1, 1, 1]), HealthVerdict::Healthy);
+    assert_eq!(verdict([0, 1, 1, 1]), HealthVerdict::Degraded);
 }
 
 fn stopped_replicas() -> Vec<Outage> {
@@ -100,7 +118,7 @@ fn stopped_replicas() -> Vec<Outage> {
         },
         Outage {
             name: "this client is revoked",
-            observed: refused(),
+            observed: refused_by(&[0, 1, 2, 3], all(json!({}))),
             cause: "refuse each other: revoked",
             runbook: "Refused client",
             named: &["acme", "bolt", "cora", "dune"],
@@ -121,6 +139,20 @@ fn networks() -> Vec<Outage> {
             cause: "partition into {0 (acme), 1 (bolt)} and",
             runbook: "No progress",
             named: &["acme", "bolt", "cora", "dune"],
+        },
+        Outage {
+            name: "only this client is cut off from two replicas",
+            observed: out_of_reach(&[2, 3], working(all(json!({})))),
+            cause: "this client cannot reach replica 2",
+            runbook: "Replica down",
+            named: &["cora", "dune"],
+        },
+        Outage {
+            name: "three replicas have other addresses",
+            observed: down(&[1, 2, 3], stalled(all(json!({})))),
+            cause: "moved",
+            runbook: "Changed addresses",
+            named: &["bolt", "cora", "dune"],
         },
         Outage {
             name: "a cut link",
@@ -245,6 +277,13 @@ fn clocks_and_releases() -> Vec<Outage> {
             named: &[],
         },
         Outage {
+            name: "three clocks are wrong within the tolerance",
+            observed: seconds_ahead([0, 3, 3, 3]),
+            cause: "3s ahead of this host's",
+            runbook: "Clock skew",
+            named: &[],
+        },
+        Outage {
             name: "four equally wrong clocks",
             observed: hours_ahead([1; 4]),
             cause: "1h ahead of this host's",
@@ -295,6 +334,13 @@ fn attacks() -> Vec<Outage> {
             cause: "views ended without progress",
             runbook: "Long waits",
             named: &[],
+        },
+        Outage {
+            name: "cora is down, and dune talks only to its peers, without voting",
+            observed: out_of_reach(&[3], down(&[2], stalled(all(json!({}))))),
+            cause: "waiting for 1 more replica",
+            runbook: "No progress",
+            named: &["cora", "dune"],
         },
         Outage {
             name: "dune votes twice",
@@ -362,6 +408,13 @@ fn false_reports() -> Vec<Outage> {
             cause: "not confirmed",
             runbook: "Replica down",
             named: &["bolt", "cora", "dune"],
+        },
+        Outage {
+            name: "dune invents a lost state for a revoked client",
+            observed: refused_by(&[0, 1, 2], at(&[3], damaged_state())),
+            cause: "refuse each other: revoked",
+            runbook: "Refused client",
+            named: &["acme", "bolt", "cora", "dune"],
         },
         Outage {
             name: "dune invents a thief",
@@ -479,15 +532,26 @@ fn down(ids: &[u16], mut observed: Observations) -> Observations {
     observed
 }
 
-fn refused() -> Observations {
+/// This client cannot connect to these replicas, and so gets no result for its probe.
+fn out_of_reach(ids: &[u16], mut observed: Observations) -> Observations {
+    observed.answers.extend(down(ids, Observations::default()).answers);
+    Observations { is_probe_executed: false, ..observed }
+}
+
+fn refused_by(ids: &[u16], reports: [Value; 4]) -> Observations {
     let refusal =
         NoResponse { why: "revoked".into(), cause: None, is_refusal: true, is_hung: false };
-    let answers = (0..4).map(|id| (ReplicaId(id), Err(refusal.clone()))).collect();
-    Observations { answers, ..Observations::default() }
+    let mut observed = observe(false, reports);
+    observed.answers.extend(ids.iter().map(|id| (ReplicaId(*id), Err(refusal.clone()))));
+    observed
 }
 
 fn hours_ahead(offsets: [i64; 4]) -> Observations {
-    let clocks = offsets.map(|hours| ClockOffset { ms: hours * 3_600_000, error_ms: 1 });
+    seconds_ahead(offsets.map(|hours| hours * 3_600))
+}
+
+fn seconds_ahead(offsets: [i64; 4]) -> Observations {
+    let clocks = offsets.map(|seconds| ClockOffset { ms: seconds * 1_000, error_ms: 1 });
     Observations { clocks: (0..).map(ReplicaId).zip(clocks).collect(), ..working(all(json!({}))) }
 }
 

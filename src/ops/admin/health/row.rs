@@ -70,6 +70,21 @@ impl Row {
         seen.is_some_and(|ms| Duration::from_millis(ms.saturating_sub(age_ms)) < MAX_REQUEST_WAIT)
     }
 
+    /// Whether this client gets no connection to the replica, although `W` peers hear from it.
+    pub(super) fn is_reached_only_by_peers(&self, rows: &[Row], committee: Committee) -> bool {
+        // A hung or faulty replica can keep its links alive without voting. So a peer whose requests
+        // are stuck is no witness, or an outage would pass for a problem of this client.
+        let executes = |status: &NodeStatus| {
+            Duration::from_millis(status.no_progress_ms) < MAX_REQUEST_WAIT / 2
+        };
+        let witnesses = rows
+            .iter()
+            .filter(|peer| peer.problem.is_none() && peer.answer.as_ref().is_ok_and(executes))
+            .filter(|peer| peer.confirms_link(self.id));
+        matches!(self.problem, Some(ReplicaProblem::Unreachable | ReplicaProblem::Refused))
+            && witnesses.count() >= committee.weak_quorum()
+    }
+
     /// Who has flooded this replica, as it reports. A faulty one may list any number.
     pub fn flooded_by(&self) -> impl Iterator<Item = FloodSender> {
         let floods = self.answer.iter().flat_map(|status| &status.floods);

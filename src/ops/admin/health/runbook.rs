@@ -21,6 +21,7 @@ pub(super) enum Runbook {
     ReplicaBehind,
     SaturatedLink,
     RefusedClient,
+    ChangedAddresses,
     LostQuorum,
 }
 
@@ -44,6 +45,7 @@ impl fmt::Display for Runbook {
             Runbook::ReplicaBehind => "Replica behind",
             Runbook::SaturatedLink => "Saturated link",
             Runbook::RefusedClient => "Refused client",
+            Runbook::ChangedAddresses => "Changed addresses",
             Runbook::LostQuorum => "Lost quorum",
         };
         let page = if *self == Runbook::LostQuorum { "restore" } else { "runbooks" };
