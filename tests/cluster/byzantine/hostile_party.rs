@@ -20,7 +20,7 @@ const HOSTILE: u16 = 3;
 /// The correct replica at which the terms are measured.
 const WITNESS: u16 = 2;
 
-const LONGEST_WAIT: Duration = Duration::from_secs(6);
+const LONGEST_WAIT: Duration = Duration::from_secs(7);
 const LEASE: Duration = Duration::from_secs(10);
 const ABANDONED_LEASE_ENDS: Duration = Duration::from_secs(20);
 

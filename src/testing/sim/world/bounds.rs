@@ -21,7 +21,7 @@ const RENEWED_LEASE: LeaseId = LeaseId(1_000);
 /// A further lease is granted and abandoned this often.
 const ABANDONING_INTERVAL: Span = Span::seconds(2);
 
-/// The promises for a number of hostile parties.
+/// The promises for a number of hostile parties. The published waits add a margin for real machines.
 struct Promises {
     /// The share of all hostile primaries together, per thousand.
     share: u64,
