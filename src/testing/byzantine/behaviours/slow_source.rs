@@ -66,7 +66,7 @@ impl Behaviour for TransferForcer {
     fn on_send(&mut self, outbound: Outbound) -> Vec<PeerMessage> {
         let Outbound { sender, to, message } = &outbound;
         let members = sender.committee().replicas();
-        let predecessor = members.clone().filter(|id| *id < sender.id).last().or(members.last());
+        let predecessor = members.clone().filter(|id| *id < sender.id).max().or(members.max());
         let is_victim = Some(*to) == predecessor;
         self.has_proposed |= matches!(message, PeerMessage::Propose(..));
 
