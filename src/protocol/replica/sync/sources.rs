@@ -20,6 +20,9 @@ const MAX_OPEN_BYTES: usize = 2 << 20;
 /// The assumed size of a peer's first response.
 const FIRST_BYTES: usize = 512 << 10;
 
+/// A small response lowers the expected size by at most this part of it.
+const DECAY_DIVISOR: usize = 8;
+
 /// A slow response says something about our link for this many times as long as it took.
 const MEMORY_FACTOR: u64 = 10;
 
@@ -239,8 +242,9 @@ impl Sources {
         source.response_time = now.since(source.open.remove(place).asked);
         source.remembered_until = now.plus(source.response_time.times(MEMORY_FACTOR));
 
-        // One small response among large ones must not fill a slow link with eight more of these.
-        source.expected_bytes = Some(bytes.max(source.expected_bytes.unwrap_or(0) / 2));
+        // A few small responses among large ones must not fill a slow link with eight large ones.
+        let expected = source.expected_bytes.unwrap_or(FIRST_BYTES);
+        source.expected_bytes = Some(bytes.max(expected - expected / DECAY_DIVISOR));
         source.delivered_at = Some(now);
         true
     }
@@ -523,10 +527,12 @@ mod tests {
     #[test]
     fn large_responses_leave_room_for_fewer_downloads() {
         let mut sources = sources();
-        for (first, bytes, expected) in [(0, 1 << 20, 2), (100, 1, 4), (200, 1, MAX_OPEN)] {
+        for (responses, bytes, expected) in [(1, 1 << 20, 2), (2, 1, 3), (10, 1, MAX_OPEN)] {
             sources.on_declined(ReplicaId(1), |_| true, Instant(0));
-            ask(&mut sources, first, &[1], 0);
-            sources.on_response(ReplicaId(1), &item(first), bytes, Instant(0));
+            for _ in 0..responses {
+                ask(&mut sources, 0, &[1], 0);
+                sources.on_response(ReplicaId(1), &item(0), bytes, Instant(0));
+            }
             let asked = (1..50).filter_map(|number| ask(&mut sources, number, &[1], 0));
             assert_eq!(asked.count(), expected);
         }
