@@ -86,12 +86,17 @@ impl Cuts {
 
     /// A part can complete the branches in its subtree, and those above it.
     fn forget_completed(&mut self, download: &TreeDownload, path: &Path) {
-        let is_complete = |branch: &Path| !download.is_open(branch);
         let below = self.branches.range(path.clone()..path.end_of_region());
-        let below = below.map(|(branch, _)| branch.clone()).filter(is_complete);
-        let above = (0..path.depth()).rev().map(|depth| path.up_to(depth)).take_while(is_complete);
-        for branch in Vec::from_iter(below.chain(above)) {
+        let complete = below.map(|(branch, _)| branch).filter(|branch| !download.is_open(branch));
+        for branch in Vec::from_iter(complete.cloned()) {
             self.branches.remove(&branch);
+        }
+
+        // Nothing is open below a complete branch, so those above the part come just before it.
+        while let Some((above, _)) = self.branches.range::<Path, _>(..path).next_back()
+            && !download.is_open(above)
+        {
+            self.branches.remove(&above.clone());
         }
     }
 
