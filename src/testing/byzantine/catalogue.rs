@@ -112,8 +112,8 @@ impl Trigger {
             }
             Trigger::StateTransfer => {
                 "let another replica fetch the state: stop that one, send more writes than the \
-                 parameter window says, and start it again. Repeat that, because it chooses whom \
-                 to ask"
+                 parameter window says, with a megabyte under several keys, and start it again. \
+                 Repeat that, because it chooses whom to ask"
             }
             Trigger::Reply => "send a write or a read",
             Trigger::KeyValueReply => "write and read a few keys of the key-value store",

@@ -78,7 +78,9 @@ async fn follow_advice(BehaviourKind { name, trigger, .. }: BehaviourKind) -> Te
         Trigger::StateTransfer => {
             while cluster.deviations(id) == 0 {
                 cluster.stop(1).await?;
-                write(&client, WINDOW + 1).await?;
+                for key in 0..=WINDOW {
+                    client.put(key.to_string(), vec![7; 64_000]).await?;
+                }
                 cluster.start(1).await?;
                 cluster.catch_up().await?;
             }
