@@ -926,7 +926,13 @@ def require_in_history(history, expected):
         require(change.value is None, different)
     else:
         require(change.value and change.value.digest == H(expected.value), different)
+    unknown = (
+        "the consent to the change is UNKNOWN: it is from before the switch to protocol version 4, "
+        "or it had fewer than two consents and is compacted; "
+        "ask for the receipt of its last approval, or let the parties consent to it again"
+    )
     for party in expected.consent or []:
+        require(change.cause != "unknown", unknown)
         require(party in change.parties, f'the change shows NO consent of "{party}". {tell_who_agreed(change)}')
 
 

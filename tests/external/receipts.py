@@ -79,8 +79,8 @@ def run_script(arguments):
     return code, facts, errors.getvalue()
 
 
-def judge(case, expected_code, receipt, cluster_text, options):
-    """Requires this exit code of both verifiers, and the same facts. Returns those of the script."""
+def judge(case, expected_code, receipt, cluster_text, options, error=""):
+    """Requires this exit code and pattern of an error of both verifiers, and the same facts. Returns those of the script."""
     Path("judged.receipt").write_bytes(receipt)
     Path("judged.toml").write_text(cluster_text)
     arguments = ["judged.receipt", "--cluster", "judged.toml", *shlex.split(options)]
@@ -91,6 +91,8 @@ def judge(case, expected_code, receipt, cluster_text, options):
             f"{case}, with {options}: expected exit code {expected_code}\n"
             f"  binary: {binary_code} {binary_errors}\n  script: {script_code} {script_errors}"
         )
+    if not re.search(error, binary_errors) or not re.search(error, script_errors):
+        sys.exit(f"{case}: expected the error {error!r}\n  binary: {binary_errors}\n  script: {script_errors}")
     if expected_code == VALID and any(binary_facts.get(fact) != script_facts.get(fact) for fact in FACTS):
         sys.exit(f"{case}: the facts differ\n  binary: {binary_facts}\n  script: {script_facts}")
     return script_facts
@@ -431,7 +433,11 @@ def check_histories(cluster):
     cluster.run("put plain 1")
     cluster.run(f"compact {cluster.run('put later 1')['revision']}")
     check_part("", [consented, gone, f"{gone} {both} --expect-revision {deleted}"], [*wrong, f"{gone} {both}"])
-    assert "UNKNOWN" in verdict_on(cluster, cluster.receipt("history plain"), written("plain", "1"))
+    compacted = cluster.receipt("history plain")
+    assert "UNKNOWN" in verdict_on(cluster, compacted, written("plain", "1"))
+    options = f"--cluster-id {cluster.id} {written('plain', '1')} {both}"
+    advice = "UNKNOWN: .* before the switch .* consent to it again"
+    judge("unknown consent", NOT_PROVEN, compacted, cluster.first_file, options, error=advice)
 
     cluster.run("consent propose --put deal/fee 120", OF_ACME)
     cluster.run("consent approve 4", OF_BOLT)

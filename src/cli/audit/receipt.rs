@@ -242,6 +242,9 @@ impl Verify {
             VerifyError::Unexpected(
                 UnexpectedError::OtherPresentState | UnexpectedError::NoLastChange,
             ) => "; to check a change that may have been undone, add --expect-revision",
+            VerifyError::Unexpected(UnexpectedError::UnknownConsent) => {
+                "; ask for the receipt of its last approval, or let the parties consent to it again"
+            }
             VerifyError::Unexpected(UnexpectedError::KeysOfCall) => "; pass --expect-call instead",
             VerifyError::Unexpected(_) => "; to see what it proves, omit the --expect options",
             _ => return unverified(&self.file, error),

@@ -212,8 +212,8 @@ pub enum UnexpectedError {
     #[error("this page of the history shows no change at revision {revision}")]
     NoChangeAt { revision: u64 },
     #[error(
-        "the consent to the change is UNKNOWN: the history keeps only that of two or more parties, \
-         since protocol version 4"
+        "the consent to the change is UNKNOWN: it is from before the switch to protocol version 4, \
+         or it had fewer than two consents and is compacted"
     )]
     UnknownConsent,
     #[error("NO change request made the change; its cause is \"{cause}\"")]
