@@ -52,7 +52,8 @@ prints "written" "$QUORATE" put --config "$directory/cluster/config/client-0.tom
 say "the wheel installs without a compiler, names its licences, and reads from that cluster"
 pip3 install --quiet --no-index --target "$directory/python" "$packages"/quorate_client-*.whl
 grep --quiet --recursive '^pyo3 v' "$directory"/python/quorate_client-*.dist-info/licenses
-! grep --quiet --fixed-strings -e "$PWD" -e /registry/src/ "$directory"/python/quorate_client/*.so ||
-    fail "the native module has a path of this machine"
+python3 -m zipfile --extract "$packages"/quorate_client-*.whl "$directory/wheel"
+! grep --recursive --files-with-matches --fixed-strings -e "$PWD" -e /registry/src/ "$directory/wheel" ||
+    fail "these files of the wheel have a path of this machine"
 prints "hello" env PYTHONPATH="$directory/python" QUORATE_CONFIG="$directory/cluster/config/client-0.toml" \
     python3 -c 'from quorate_client import Client; print(Client().get("greeting").text)'
