@@ -34,17 +34,17 @@ pub struct Torture {
     seed: Option<u64>,
 }
 
-/// Fuzz decoders, frames, configuration files, the log, ledgers, running replicas and programs
+/// Fuzz decoders, frames, configuration files, the log, ledgers, replicas, programs and the gateway
 #[derive(Args)]
 pub struct Fuzz {
     /// Duration per target
-    #[arg(long, default_value = "1800")]
+    #[arg(long, default_value = "1200")]
     seconds: u64,
     /// Targets in tests/search/fuzz
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "decode,frames,config,log,ledger,live,program"
+        default_value = "decode,frames,config,log,ledger,live,program,http2,hpack,json"
     )]
     targets: Vec<String>,
 }

@@ -27,6 +27,8 @@ mod server;
 mod tasks;
 
 pub use server::access::{Password, Security, ServeError, TlsFiles, UserName, Users, UsersError};
+#[cfg(feature = "testing")]
+pub use server::fuzzing;
 pub use server::socket::{PrivateSocket, SocketError};
 
 use decisions::Limits;

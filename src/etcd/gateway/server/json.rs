@@ -168,7 +168,7 @@ pub(crate) fn response(status: StatusCode, body: Body) -> Response<Body> {
     response
 }
 
-fn method(path: &str) -> Option<MethodDescriptor> {
+pub(super) fn method(path: &str) -> Option<MethodDescriptor> {
     let (service, name) = grpc_path(path)?.strip_prefix('/')?.split_once('/')?;
     POOL.get_service_by_name(service)?.methods().find(|method| method.name() == name)
 }
@@ -227,7 +227,7 @@ fn from_json(kind: MessageDescriptor, body: &[u8]) -> Result<DynamicMessage, Sta
 
 /// The body of a call of gRPC, with a message for each object. All are parsed before any is carried
 /// out.
-fn frames_of(method: &MethodDescriptor, body: &[u8]) -> Result<Bytes, Status> {
+pub(super) fn frames_of(method: &MethodDescriptor, body: &[u8]) -> Result<Bytes, Status> {
     let mut frames = BytesMut::new();
     let mut rest = body;
     loop {
@@ -296,7 +296,7 @@ impl Messages {
     }
 }
 
-fn to_json(kind: &MessageDescriptor, bytes: Bytes) -> Result<Value, Status> {
+pub(super) fn to_json(kind: &MessageDescriptor, bytes: Bytes) -> Result<Value, Status> {
     let message = DynamicMessage::decode(kind.clone(), bytes)
         .map_err(|error| Status::internal(error.to_string()))?;
     let options = SerializeOptions::new().use_proto_field_name(true);

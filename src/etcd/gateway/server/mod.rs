@@ -4,6 +4,8 @@
 pub(crate) mod access;
 pub(crate) mod connection;
 pub(crate) mod denial;
+#[cfg(feature = "testing")]
+pub mod fuzzing;
 mod http2;
 pub(crate) mod json;
 pub(crate) mod outage;

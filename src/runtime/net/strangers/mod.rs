@@ -178,7 +178,8 @@ impl Strangers {
         Ok((stream, from, stranger))
     }
 
-    fn arrive(&mut self, from: IpAddr) -> Stranger {
+    /// Begins to account for a new connection from this address.
+    pub fn arrive(&mut self, from: IpAddr) -> Stranger {
         let network = network_of(from);
         // If we forgot only one, two addresses could keep each other out of the table.
         if self.addresses.len() >= MAX_ADDRESSES {

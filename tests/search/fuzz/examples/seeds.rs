@@ -1,5 +1,5 @@
-//! Writes the initial corpus: messages, configuration files, and inputs for the live replicas.
-//! The messages are from a short run of a cluster.
+//! Writes the initial corpus: messages, configuration files, and inputs for the live replicas and
+//! the gateway. The messages are from a short run of a cluster.
 //!
 //!     cargo run --manifest-path tests/search/fuzz/Cargo.toml --example seeds
 
@@ -50,7 +50,8 @@ fn store_kinds(decoder: u8, name: &str, messages: impl Iterator<Item = Vec<u8>>)
 
 /// The frame among the fixtures, which is in hexadecimal there.
 fn packed_new_view() -> Vec<u8> {
-    let digits = include_str!("../../../fixtures/v4/wire/frame-packed-new-view.hex").replace('\n', "");
+    let digits =
+        include_str!("../../../fixtures/v4/wire/frame-packed-new-view.hex").replace('\n', "");
     let byte_at = |place| u8::from_str_radix(&digits[place..place + 2], 16).expect("two digits");
     (0..digits.len()).step_by(2).map(byte_at).collect()
 }
@@ -61,7 +62,57 @@ const RUN: &[u8] = &[
     1, 2, 100, 1, 2, 100, 1, 2, 250, 1, 2, 250, 1, 3, 7, 1, 3, 8, 1, 3, 9, 1, 2, 30, 1,
 ];
 
+/// The first request of RFC 7541, appendix C.4, whose authority is valid.
+const VALID_HEADERS: &[u8] =
+    b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
+
+/// A request whose authority is a list of endpoints.
+const INVALID_HEADERS: &[u8] = b"\x83\x86\x44\x02/a\x41\x07a:1,b:2";
+
+fn store_http2() {
+    let frame = |kind, payload: &[u8]| {
+        [&[0, 0, payload.len() as u8, kind, 4, 0, 0, 0, 1], payload].concat()
+    };
+    let start = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, b"")].concat();
+    let call = |headers| [frame(1, headers), frame(0, b"body"), frame(3, &[0, 0, 0, 1])].concat();
+    for (name, sizes, frames) in [
+        ("valid", [6, 40], call(VALID_HEADERS)),
+        ("invalid", [30, 4], call(INVALID_HEADERS).repeat(2)),
+        ("many", [30, 200], frame(1, b"").repeat(50)),
+        ("large", [255, 255], b"\0\x40\0\x01\x04\0\0\0\x01\x41\x7f\x01".to_vec()),
+    ] {
+        store("http2", name, &[&sizes[..], &start, &frames].concat());
+    }
+    store("http2", "http1", b"\x00\x10POST /v3/kv/range HTTP/1.1\r\n\r\n");
+
+    store("hpack", "valid", &[b"\x04", VALID_HEADERS].concat());
+    store("hpack", "table", &[b"\x04", INVALID_HEADERS, b"|\x04\x83\x86\xbf\xbe"].concat());
+    store("hpack", "padded", &[b"\x2c\x02\0\0\0\0\0", INVALID_HEADERS, b"\0\0"].concat());
+    store("hpack", "continued", b"\x00\x3f\x20\x40\x0a:authority\x82\x60\x7f|\x04\x82");
+    store("hpack", "long", &[&b"\x04\x11\x7f\x00"[..], &[b'/'; 127]].concat());
+}
+
+fn store_json() {
+    let transaction = r#"{"compare":[{"key":"YQ==","target":"MOD","mod_revision":"2"}],
+"success":[{"request_put":{"key":"YQ==","value":"_-8","lease":7}}],
+"failure":[{"requestTxn":{"success":[{"request_delete_range":{"prev_kv":true}}]}}]}"#;
+    for (path, body) in [
+        ("auth/authenticate", r#"{"name":"root","password":"\u00e4\n","later":[null,1.5e3]}"#),
+        ("cluster/member/list", r#"{"linearizable":true}"#),
+        ("kv/range", r#"{"key":"YQ==","range_end":"AA==","limit":"5","sort_order":2}"#),
+        ("kv/txn", transaction),
+        ("watch", r#"{"create_request":{"filters":["NOPUT",1]}} {"progress_request":{}}"#),
+        ("lease/keepalive", r#"{"ID":7}{"ID":"-8"} "#),
+        ("election/proclaim", r#"{"leader":{"name":"YQ==","rev":3},"value":""}"#),
+    ] {
+        store("json", &path.replace('/', "-"), format!("/v3/{path}\n{body}").as_bytes());
+    }
+}
+
 fn main() {
+    store_http2();
+    store_json();
+
     let mut live = live::Live::new();
     live.run(&[RUN, RUN, RUN].concat());
     let sent = live.world.history.iter().map(|flight| wire::encode(&flight.message));
