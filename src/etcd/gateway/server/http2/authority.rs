@@ -222,7 +222,12 @@ impl<'a> Reader<'a> {
         }
         let mut decoded = Vec::new();
         httlib_huffman::decode(bytes, &mut decoded, DecoderSpeed::FourBits).ok()?;
-        Some(decoded.into())
+
+        // This decoder accepts some invalid padding, which a repair would hide from `h2`. Each
+        // text has only one valid encoding, so we compare the bytes with that one.
+        let mut valid = Vec::new();
+        httlib_huffman::encode(&decoded, &mut valid).ok()?;
+        (valid == bytes).then_some(decoded.into())
     }
 }
 
@@ -270,6 +275,15 @@ mod tests {
             &frame(HEADERS, PADDED | PRIORITY, &padded),
         ]
         .concat()
+    }
+
+    /// The padding after the last Huffman code must consist of at most seven ones.
+    #[test]
+    fn value_with_wrong_padding_is_left_for_h2_to_refuse() {
+        for value in [&b"\x81\x60"[..], b"\x82\x63\xff", b"\x83\x51\x8a\x00"] {
+            let sent = connection(&[0x41], value);
+            assert_eq!(pass(&sent, sent.len()), sent, "{value:x?}");
+        }
     }
 
     proptest! {
