@@ -213,7 +213,7 @@ async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Response<Body
 
 /// Parses a body with exactly one object. A further one would be a request that is not carried out.
 fn from_json(kind: MessageDescriptor, body: &[u8]) -> Result<DynamicMessage, Status> {
-    let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
+    let body = if is_blank(body) { b"{}" } else { body };
     // As in etcd, so that clients may send the fields of later versions.
     let options = prost_reflect::DeserializeOptions::new().deny_unknown_fields(false);
     let mut json = serde_json::Deserializer::from_slice(body);
@@ -238,11 +238,16 @@ pub(super) fn frames_of(method: &MethodDescriptor, body: &[u8]) -> Result<Bytes,
         frames.put_u8(0);
         frames.put_u32(u32::try_from(message.encoded_len()).unwrap_or(u32::MAX));
         frames.put(message.encode_to_vec().as_slice());
-        rest = after.trim_ascii_start();
-        if rest.is_empty() {
+        rest = after;
+        if is_blank(rest) {
             return Ok(frames.freeze());
         }
     }
+}
+
+/// Whether a text has only JSON's whitespace, which does not include ASCII's form feed.
+fn is_blank(text: &[u8]) -> bool {
+    text.iter().all(|byte| b" \t\r\n".contains(byte))
 }
 
 /// The length of the JSON value at the start of a text. If there is none, that of the whole text.
@@ -359,6 +364,20 @@ fn http_code(code: Code) -> StatusCode {
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss => {
             StatusCode::INTERNAL_SERVER_ERROR
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_whitespace_of_json_may_surround_objects() {
+        let watch = method("/v3/watch").expect("a method");
+        assert_eq!(frames_of(&watch, b" {}\t{}\r\n").expect("two empty messages"), [0; 10][..]);
+        for body in ["\x0c", "{}\x0c", "{}\x0c{}"] {
+            assert!(frames_of(&watch, body.as_bytes()).is_err(), "{body:?}");
         }
     }
 }
