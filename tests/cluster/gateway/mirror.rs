@@ -8,8 +8,11 @@ use quorate_gateway::api::etcdserverpb::lease_client::LeaseClient;
 use quorate_gateway::{Gateway, GatewayOptions, Security};
 use quorate_kv::KvOperation;
 use quorate_testkit::Cluster;
+use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tonic::{Code, Status};
@@ -268,6 +271,27 @@ async fn data_above_the_limit_is_read_partly_from_the_mirror() {
     cluster.shutdown().await.expect("a regular end");
 }
 
+/// Three callers write and read one key. Between a write and its read, the gateway also gives
+/// responses with older revisions to other callers, which must not make it forget the write.
+async fn read_own_writes_beside_other_callers(served: &Served, request: &pb::RangeRequest) {
+    let caller = async || {
+        for _ in 0..20 {
+            // This call is sent before the write, but is not polled again until after it.
+            let mut overtaken = pin!(served.put("a", ""));
+            let early = poll_fn(|context| Poll::Ready(overtaken.as_mut().poll(context))).await;
+            // The next write separates the two, which might otherwise share a batch.
+            served.put("a", "").await;
+            let written = served.put("a", "").await;
+            if early.is_pending() {
+                overtaken.await;
+            }
+            let found = served.read(request).await.expect("read").kvs[0].mod_revision;
+            assert!(found >= written, "revision {found} after a write at {written}");
+        }
+    };
+    within("all callers", async { tokio::join!(caller(), caller(), caller()) }).await;
+}
+
 /// Without replicas, only a read that needs no check is answered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
@@ -288,10 +312,7 @@ async fn serializable_reads_see_own_writes_and_need_no_replica_within_their_maxi
     let patient = &gateways[0];
     let request = pb::RangeRequest { serializable: true, ..get("a") };
     patient.read_from_mirror(&request).await;
-    for _ in 0..40 {
-        let written = patient.put("a", "").await;
-        assert_eq!(patient.read(&request).await.expect("read").kvs[0].mod_revision, written);
-    }
+    read_own_writes_beside_other_callers(patient, &request).await;
     for gateway in &gateways {
         gateway.read_from_mirror(&request).await;
     }
@@ -306,5 +327,5 @@ async fn serializable_reads_see_own_writes_and_need_no_replica_within_their_maxi
     assert!(
         !is_answered(&gateways[1], &request).await && !is_answered(&gateways[2], &request).await
     );
-    assert_eq!(patient.read(&request).await.expect("read").kvs[0].version, 40);
+    assert_eq!(patient.read(&request).await.expect("read").kvs[0].version, 180);
 }
