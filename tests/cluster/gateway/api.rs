@@ -243,6 +243,8 @@ async fn calls_for_operators_name_the_command_that_replaces_them() {
         ("Auth/UserAdd", "quorate user"),
         ("Auth/RoleAdd", "quorate client"),
         ("Maintenance/Snapshot", "backup.md"),
+        ("Maintenance/Hash", "quorate status"),
+        ("Maintenance/HashKV", "quorate status"),
     ] {
         // The gateway's definitions lack these methods, so there is no generated client for them.
         let call = http::Request::post(format!("/etcdserverpb.{method}"))

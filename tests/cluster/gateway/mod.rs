@@ -6,3 +6,4 @@ mod model;
 mod outages;
 mod programs;
 mod records;
+mod reports;

@@ -37,13 +37,13 @@ const NO_LEADER: &str = "etcdserver: no leader";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
 #[derive(Clone)]
-struct Served {
-    gateway: Gateway,
-    address: SocketAddr,
+pub(super) struct Served {
+    pub(super) gateway: Gateway,
+    pub(super) address: SocketAddr,
 }
 
 impl Served {
-    async fn new(builder: ClientBuilder) -> Served {
+    pub(super) async fn new(builder: ClientBuilder) -> Served {
         let cluster = builder.directory().cluster();
         let gateway = Gateway::new(connect(builder).await, cluster, GatewayOptions::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -65,7 +65,11 @@ impl Served {
     }
 
     /// Watches the key `a` from a revision on.
-    async fn watch(&self, start_revision: i64, requires_leader: bool) -> Result<Events, Status> {
+    pub(super) async fn watch(
+        &self,
+        start_revision: i64,
+        requires_leader: bool,
+    ) -> Result<Events, Status> {
         let create =
             pb::WatchCreateRequest { key: "a".into(), start_revision, ..Default::default() };
         let requests =
@@ -81,7 +85,7 @@ impl Served {
         LeaseClient::new(self.gateway.clone()).lease_grant(grant).await.expect("granted");
     }
 
-    async fn wait_for_metric(&self, line: &str) {
+    pub(super) async fn wait_for_metric(&self, line: &str) {
         wait_for_page(self.address, "/metrics", 200, &format!("quorate_gateway_{line}\n")).await;
     }
 
@@ -90,7 +94,7 @@ impl Served {
         until("a write succeeds", async || self.put(b"").await.is_ok()).await;
     }
 
-    async fn grpc_health(&self) -> ServingStatus {
+    pub(super) async fn grpc_health(&self) -> ServingStatus {
         let mut health = HealthClient::new(self.gateway.clone());
         health.check(HealthCheckRequest::default()).await.expect("a status").into_inner().status()
     }
