@@ -1,7 +1,8 @@
 //! The previous release and the current one in one cluster. See "Two releases" in
 //! `docs/contributing/testing.md`.
 //!
-//! `QUORATE_PREVIOUS` is the binary of the previous release. `QUORATE` replaces the current one.
+//! `QUORATE_PREVIOUS` is the binary of the previous release, and `QUORATE_OLDEST` is that of the
+//! oldest release whose clients must keep working. `QUORATE` replaces the current one.
 
 pub mod binaries;
 mod switch;
@@ -33,8 +34,11 @@ const TASKS: u64 = 3;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release: run `.ci/long releases`"]
 async fn two_releases_work_together() {
+    switch::require_refusal_for_oldest_replicas().await;
+
     let directory = Directory::new();
-    let init = "init --parties acme,bolt,cora,dune --clients 2 --set checkpoint_interval=8";
+    let init = "init --parties acme,bolt,cora,dune --clients 2 --set checkpoint_interval=8 \
+                --set protocol_version=3";
     let processes = directory.create_cluster(Release::Previous, init).await;
     let admins = CORRECT.map(|id| processes.admin(id));
     let upgrades = async {
@@ -118,7 +122,7 @@ impl<'a> Run<'a> {
     }
 
     async fn rest(&mut self) {
-        for release in Release::BOTH {
+        for release in Release::ALL {
             println!("the commands of {release} run");
             self.users.use_commands(release).await;
             self.users.save_snapshot(release).await;
@@ -144,17 +148,24 @@ impl<'a> Run<'a> {
         tokio::join!(self.directory.govern(Release::Current, SWITCH), change_primary_meanwhile);
         self.replicas.wait_for("the switch", |status| status.epoch >= epoch).await;
         old_data.require_kept(self.directory).await;
+
+        // Both releases support the new version, so they must work together in it, too.
+        for id in [0, 1] {
+            self.replicas.stop(id);
+            self.replicas.start(id, Release::Previous);
+            self.replicas.wait_for_checkpoint().await;
+        }
         self.replicas.let_each_lead().await;
         self.work().await;
-        self.begin_epoch(Release::Previous).await;
+        self.begin_epoch(Release::Oldest).await;
     }
 
-    /// Ends all connections, so that the old gateway must pass a handshake of the new version. The
-    /// liar stays down, because it has signed false votes.
+    /// Ends all connections, so that the oldest gateway must pass a handshake of the new version.
+    /// The liar stays down, because it has signed false votes.
     async fn restart_all(&mut self) {
         println!("all replicas restart");
         self.replicas.processes.terminate_all();
-        self.replicas.require_previous_release_stops(CORRECT[0]);
+        self.replicas.require_oldest_release_stops(CORRECT[0]);
         for id in CORRECT {
             self.replicas.start(id, Release::Current);
         }
@@ -162,7 +173,7 @@ impl<'a> Run<'a> {
     }
 
     async fn finish(mut self) {
-        for release in Release::BOTH {
+        for release in Release::ALL {
             self.users.use_commands(release).await;
         }
         switch::verify_receipts(self.directory).await;
@@ -228,8 +239,8 @@ impl Replicas {
         );
     }
 
-    fn require_previous_release_stops(&mut self, id: u16) {
-        self.start(id, Release::Previous);
+    fn require_oldest_release_stops(&mut self, id: u16) {
+        self.start(id, Release::Oldest);
         let stop = until_found("the old replica stops", || self.processes.require_alive(id).err());
         let ProcessError::Ended { status, tail, .. } = stop else { panic!("{stop}") };
         assert_eq!(status.code(), Some(7), "{tail}");

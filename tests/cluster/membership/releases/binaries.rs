@@ -1,4 +1,4 @@
-//! Runs the commands of either release.
+//! Runs the commands of each release.
 
 use crate::support::{ReplicaProcesses, TEST_TIMEOUT, connect, replace_in_file, within};
 use quorate_client::{ClientBuilder, KeyValueClient};
@@ -13,15 +13,23 @@ use tokio::process::Command;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Release {
+    /// Release 0.5.1, which lacks protocol version 4, but whose clients must outlive the switch.
+    Oldest,
     Previous,
     Current,
 }
 
 impl Release {
+    /// The releases whose replicas run in one cluster.
     pub const BOTH: [Release; 2] = [Release::Previous, Release::Current];
+
+    /// The releases whose clients use that cluster.
+    pub const ALL: [Release; 3] = [Release::Oldest, Release::Previous, Release::Current];
 
     pub fn binary(self) -> PathBuf {
         let path = match self {
+            Release::Oldest => env::var("QUORATE_OLDEST")
+                .expect("QUORATE_OLDEST must name a binary; `.ci/long releases` builds it"),
             Release::Previous => env::var("QUORATE_PREVIOUS")
                 .expect("QUORATE_PREVIOUS must name a binary; `.ci/long releases` builds it"),
             Release::Current => {
@@ -33,7 +41,7 @@ impl Release {
 
     pub fn other(self) -> Release {
         match self {
-            Release::Previous => Release::Current,
+            Release::Oldest | Release::Previous => Release::Current,
             Release::Current => Release::Previous,
         }
     }
@@ -42,13 +50,14 @@ impl Release {
 impl fmt::Display for Release {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
+            Release::Oldest => "the oldest release",
             Release::Previous => "the previous release",
             Release::Current => "the current release",
         })
     }
 }
 
-/// The files of a trial cluster, which both releases share.
+/// The files of a trial cluster, which all releases share.
 pub struct Directory(TempDir);
 
 impl Directory {

@@ -1,6 +1,6 @@
-//! What each release does before and after the switch to version 4, which the previous one lacks.
+//! What each release does before and after the switch to version 4, which the oldest one lacks.
 
-use super::binaries::Release::{Current, Previous};
+use super::binaries::Release::{Current, Oldest, Previous};
 use super::binaries::{Directory, Release};
 use super::users::{AS_ACME, AS_BOLT, snapshot_of};
 use crate::membership::upgrade::{SWITCH, history};
@@ -10,7 +10,7 @@ use quorate_kv::{ChangeCause, HistoryQuery, KvOperation, KvRefusal, KvResult};
 use serde_json::Value;
 use std::fs;
 
-/// How each error of the previous release names its cause.
+/// How each error of the oldest release names its cause.
 pub const NEW_VERSION: &str = "protocol version 4";
 
 /// A restore refuses an old snapshot if the cluster file proves that later epochs would be lost.
@@ -30,7 +30,17 @@ pub async fn use_new_version_too_early(directory: &Directory) {
         let done = client.client().submit_one(bytes.into()).await.expect("a result");
         assert_eq!(KvResult::from_bytes(&done.result), Ok(KvResult::Refused(refusal)));
     }
-    let switch = format!("{SWITCH} --admin-key keys/admin-acme.key");
+}
+
+/// The current release must not propose the switch to members that could not follow it.
+pub async fn require_refusal_for_oldest_replicas() {
+    let directory = Directory::new();
+    let mut processes = directory.create_cluster(Oldest, "init").await;
+    for id in processes.ids() {
+        processes.start(id).expect("the replica starts");
+    }
+    directory.run(Current, "put key value").await;
+    let switch = format!("{SWITCH} --admin-key keys/admin-0.key");
     let refusal = directory.expect(Current, 1, &switch).await.to_string();
     assert!(refusal.contains("upgrade and restart"), "{refusal}");
 }
@@ -45,11 +55,11 @@ impl OldData {
     pub async fn write(directory: &Directory) -> OldData {
         let root = directory.path();
         fs::copy(root.join("config/cluster.toml"), root.join(OLD_CLUSTER_FILE)).expect("a copy");
-        directory.run(Previous, &format!("put {KEY} first {AS_ACME}")).await;
-        directory.run(Previous, &format!("put {KEY} second {AS_ACME}")).await;
-        let granted = directory.run(Previous, "lease grant 1h").await;
+        directory.run(Oldest, &format!("put {KEY} first {AS_ACME}")).await;
+        directory.run(Oldest, &format!("put {KEY} second {AS_ACME}")).await;
+        let granted = directory.run(Oldest, "lease grant 1h").await;
         let lease = granted["lease"].as_str().expect("an id").to_owned();
-        directory.run(Previous, &format!("put leased value --lease {lease}")).await;
+        directory.run(Oldest, &format!("put leased value --lease {lease}")).await;
         OldData { policies: policies(directory).await, lease }
     }
 
@@ -57,51 +67,56 @@ impl OldData {
     pub async fn require_kept(self, directory: &Directory) {
         assert_eq!(policies(directory).await, self.policies);
 
-        directory.expect(Previous, 1, &format!("put {KEY} stolen {AS_BOLT}")).await;
-        directory.run(Previous, &format!("put {KEY} third {AS_ACME}")).await;
+        directory.expect(Oldest, 1, &format!("put {KEY} stolen {AS_BOLT}")).await;
+        directory.run(Oldest, &format!("put {KEY} third {AS_ACME}")).await;
         let changes = history(&directory.client("bolt").await, KEY).await.expect("a history");
         let causes = Vec::from_iter(changes.into_iter().map(|change| change.cause));
         assert_eq!(causes, [ChangeCause::Alone, ChangeCause::Unknown, ChangeCause::Unknown]);
 
-        directory.run(Previous, "get leased").await;
-        directory.run(Previous, &format!("lease revoke {}", self.lease)).await;
+        directory.run(Oldest, "get leased").await;
+        directory.run(Oldest, &format!("lease revoke {}", self.lease)).await;
         let leased = directory.client("0").await.get("leased").await.expect("an answer");
         assert_eq!(leased.found, None);
     }
 }
 
 async fn policies(directory: &Directory) -> Value {
-    let list = directory.run(Previous, "policy list").await;
+    let list = directory.run(Oldest, "policy list").await;
     list.get("policies").expect("a list").clone()
 }
 
-/// Both releases verify the first receipt. Only the current one judges that of a history (EP-22).
+/// All releases verify the first receipt. The oldest one cannot judge that of a history (EP-22).
 pub async fn verify_receipts(directory: &Directory) {
     let claim = "--expect-key founded --expect-value yes";
-    for release in Release::BOTH {
+    for release in Release::ALL {
         directory.run(release, &format!("receipt verify first.receipt {claim}")).await;
     }
     let operation = KvOperation::History(HistoryQuery::of("founded"));
     let read = directory.client("0").await.execute_with_receipt(operation).await;
     let receipt = read.expect("a result").receipt.expect("a receipt");
     fs::write(directory.path().join("history.receipt"), receipt.to_bytes()).expect("a new file");
-    run_with_both(directory, &format!("receipt verify history.receipt {claim}")).await;
+    run_with_all(directory, &format!("receipt verify history.receipt {claim}")).await;
 }
 
 /// Each release executes all batches again, and compares its states with the checkpoints. That
-/// includes the batches which its replicas have skipped by a state transfer. The previous release
+/// includes the batches which its replicas have skipped by a state transfer. The oldest release
 /// gets as far as the switch.
 pub async fn verify_backups(directory: &Directory) {
-    run_with_both(directory, "ledger follow ledger --once").await;
-    run_with_both(directory, "ledger verify ledger --require-from 1").await;
-    run_with_both(directory, "snapshot save switched.snapshot").await;
-    run_with_both(directory, "snapshot verify switched.snapshot").await;
+    run_with_all(directory, "ledger follow ledger --once").await;
+    run_with_all(directory, "ledger verify ledger --require-from 1").await;
+    require_oldest_refuses(directory, "snapshot save switched.snapshot").await;
+    for release in Release::BOTH {
+        let snapshot = format!("{release:?}-switched.snapshot");
+        directory.run(release, &format!("snapshot save {snapshot}")).await;
+        run_with_all(directory, &format!("snapshot verify {snapshot}")).await;
+    }
 }
 
-/// Parties with different releases get the same files for version 3, and an error for version 4.
+/// Parties with different releases get the same files for version 3. The oldest one refuses the
+/// files of version 4.
 pub async fn found_with_mixed_releases(directory: &Directory) {
     for (name, release) in
-        [("acme", Previous), ("bolt", Previous), ("cora", Current), ("dune", Current)]
+        [("acme", Oldest), ("bolt", Previous), ("cora", Current), ("dune", Current)]
     {
         let new = format!("party new {name} --address {name}.example:7100 --dir {name}");
         directory.run(release, &new).await;
@@ -110,7 +125,7 @@ pub async fn found_with_mixed_releases(directory: &Directory) {
     let assemble = format!("party assemble {parties}");
     let snapshot = snapshot_of(Previous);
     let restore = format!("snapshot restore {snapshot} --cluster {OLD_CLUSTER_FILE}");
-    for release in Release::BOTH {
+    for release in Release::ALL {
         let found = format!("{assemble} --set protocol_version=3 --dir {release:?}-founded");
         directory.run(release, &found).await;
         let restore = format!("{restore} --party {parties} --dir {release:?}-restored");
@@ -118,15 +133,24 @@ pub async fn found_with_mixed_releases(directory: &Directory) {
     }
     for file in ["founded/cluster.toml", "restored/cluster.toml", "restored/base.state"] {
         let read = |release| fs::read(directory.path().join(format!("{release:?}-{file}")));
-        assert!(read(Previous).expect(file) == read(Current).expect(file), "{file} differs");
+        for release in [Oldest, Previous] {
+            let is_same = read(release).expect(file) == read(Current).expect(file);
+            assert!(is_same, "{file} of {release} differs");
+        }
     }
     directory.run(Current, &format!("{assemble} --dir latest")).await;
-    run_with_both(directory, "config check latest/cluster.toml").await;
+    run_with_all(directory, "config check latest/cluster.toml").await;
 }
 
-/// Requires that the previous release names the version that it lacks, and the current one succeeds.
-async fn run_with_both(directory: &Directory, line: &str) {
-    let refusal = directory.expect(Previous, 7, line).await.to_string();
+/// Requires that the oldest release names the version that it lacks, and the others succeed.
+async fn run_with_all(directory: &Directory, line: &str) {
+    require_oldest_refuses(directory, line).await;
+    for release in Release::BOTH {
+        directory.run(release, line).await;
+    }
+}
+
+async fn require_oldest_refuses(directory: &Directory, line: &str) {
+    let refusal = directory.expect(Oldest, 7, line).await.to_string();
     assert!(refusal.contains(NEW_VERSION), "{line}: {refusal}");
-    directory.run(Current, line).await;
 }

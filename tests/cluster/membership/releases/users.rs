@@ -1,4 +1,4 @@
-//! What applications, operators and auditors do during the upgrades, with both releases.
+//! What applications, operators and auditors do during the upgrades, with each release.
 
 use super::binaries::{Directory, Release};
 use super::switch::OLD_CLUSTER_FILE;
@@ -33,7 +33,7 @@ pub struct Users<'a> {
     directory: &'a Directory,
     clients: Vec<KeyValueClient>,
     /// One of each release. They never restart.
-    gateways: [Gateway; 2],
+    gateways: [Gateway; 3],
     random: Random,
     names: u64,
 }
@@ -52,6 +52,7 @@ impl<'a> Users<'a> {
             clients.push(directory.client(name).await);
         }
         let gateways = [
+            Gateway::start(directory, Release::Oldest).await,
             Gateway::start(directory, Release::Previous).await,
             Gateway::start(directory, Release::Current).await,
         ];
@@ -87,9 +88,9 @@ impl<'a> Users<'a> {
         }
     }
 
-    /// Each gateway must read what the other one has just written.
+    /// Each gateway must read what another one has just written.
     pub async fn use_gateways(&mut self) {
-        for (writer, reader) in [(0, 1), (1, 0)] {
+        for (writer, reader) in [(0, 1), (1, 2), (2, 0)] {
             let key = BASE64_STANDARD.encode(self.new_name());
             self.gateways[writer].post("put", json!({"key": key, "value": key})).await;
             let reader = &self.gateways[reader];
@@ -98,13 +99,15 @@ impl<'a> Users<'a> {
         }
     }
 
-    /// Uses the command line of one release. The other one verifies the receipts.
+    /// Uses the command line of one release. All releases verify the receipts.
     pub async fn use_commands(&mut self, release: Release) {
         let directory = self.directory;
         let name = self.new_name();
         let prove = async |code, line: String, claim: String| {
             directory.expect(release, code, &format!("{line} --receipt receipt")).await;
-            directory.run(release.other(), &format!("receipt verify receipt {claim}")).await;
+            for verifier in Release::ALL {
+                directory.run(verifier, &format!("receipt verify receipt {claim}")).await;
+            }
             std::fs::remove_file(directory.path().join("receipt")).expect("a receipt");
         };
         let has = |prefix, value| format!("--expect-key {prefix}{name} --expect-value {value}");
@@ -137,9 +140,9 @@ impl<'a> Users<'a> {
         self.directory.run(release.other(), &format!("snapshot verify {snapshot}")).await;
     }
 
-    /// The previous release begins a ledger, and the current one continues it.
+    /// The oldest release begins a ledger, and the later ones continue it.
     pub async fn begin_ledger(&self) {
-        for release in Release::BOTH {
+        for release in Release::ALL {
             self.directory.run(release, "ledger follow ledger --once").await;
         }
     }
