@@ -21,6 +21,7 @@ mod epochs;
 mod full_queues;
 mod governance;
 mod heavy_batches;
+mod held_fetches;
 mod identity;
 mod interruptions;
 mod later_versions;

@@ -117,14 +117,14 @@ impl Source {
     }
 
     /// For how long this source suggests that our link may delay a response.
+    ///
+    /// An open download counts only with the time that it has taken so far. Its mere existence says
+    /// nothing about the link, because a faulty primary can make us ask correct peers again and
+    /// again for a proposal that they have deleted.
     fn suggested_extension(&self, now: Instant) -> Span {
-        if !self.open.is_empty() {
-            Span(u64::MAX)
-        } else if self.remembered_until > now {
-            self.response_time.times(SPREAD_FACTOR)
-        } else {
-            Span::ZERO
-        }
+        let waits = self.open.iter().map(|request| now.since(request.asked));
+        let remembered = (self.remembered_until > now).then_some(self.response_time);
+        waits.chain(remembered).max().unwrap_or_default().times(SPREAD_FACTOR)
     }
 }
 
