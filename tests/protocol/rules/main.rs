@@ -28,6 +28,7 @@ mod later_versions;
 mod limits;
 mod liveness;
 mod members;
+mod moving_target;
 mod normal_case;
 mod reads;
 mod receipts;

@@ -228,12 +228,14 @@ impl Synchroniser {
         Ok(())
     }
 
-    /// Fetches the parts that are missing, late or lost. Turns to a later checkpoint if `W` peers
-    /// lack this state (SY-3).
+    /// Fetches the parts that are missing, late or lost. Turns to a later checkpoint if `Q - 1`
+    /// peers lack this state (SY-3).
     pub(crate) fn continue_transfer(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        let weak_quorum = replica.epoch.committee().weak_quorum();
+        // A new target wastes all parts that are on their way. The faulty peers and those that are
+        // behind are too few to cause that, whereas the correct peers alone are enough.
+        let denials = replica.epoch.committee().quorum() - 1;
         let Some(transfer) = &self.transfer else { return };
-        let is_gone = transfer.excluded.len() >= weak_quorum && !transfer.assembly.is_complete();
+        let is_gone = transfer.excluded.len() >= denials && !transfer.assembly.is_complete();
         let target = transfer.target.seq();
         let best = replica.states.best().cloned();
         match best.filter(|best| is_gone && best.seq() > target) {
