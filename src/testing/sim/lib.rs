@@ -55,7 +55,7 @@ pub struct Options {
     /// Gives some replicas a release that executes an operation differently. Some seeds do so
     /// anyway.
     pub bad_release: bool,
-    /// Whether to run a directed schedule.
+    /// Whether to run a directed schedule. With hostile parties, it consists of their moves.
     pub directed: bool,
     /// Whether the directed schedule restarts replicas while their votes are open.
     pub restarts: bool,
@@ -138,6 +138,8 @@ pub struct Report {
     pub coverage: Coverage,
     /// Cluster states that the run reached.
     pub reached: world::ReachedStates,
+    /// The longest waits, if the run has hostile parties.
+    pub waits: world::LongestWaits,
     /// Digest over all events. Two runs of one seed have the same digest.
     pub digest: u64,
     /// The first broken invariant.

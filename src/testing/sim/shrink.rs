@@ -3,7 +3,7 @@
 //! It removes parts of the plan as long as the run still fails. Each part of a run has its own
 //! random stream, so a removal changes little of the rest.
 
-use super::plan::{GOOD_NETWORK, MemberChange, Plan};
+use super::plan::{GOOD_NETWORK, Kind, MemberChange, Plan};
 use super::{Invariant, Options, Report, run_plan};
 use quorate_core::types::ReplicaId;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -46,7 +46,11 @@ pub fn shrink(options: &Options, plan: Plan, failing: Failing) -> Option<Shrunk>
     }
     loop {
         let before = search.plan.clone();
-        search.remove_phases();
+        // Moves refer to their phases by number, so those must stay.
+        if search.plan.players.is_empty() {
+            search.remove_phases();
+        }
+        search.remove_moves();
         search.remove_changes();
         search.remove_faults();
         search.remove_participants();
@@ -105,6 +109,22 @@ impl Search<'_> {
             }
             for fault in (0..self.plan.phases[at].faults.len()).rev() {
                 self.try_change(|plan| drop(plan.phases[at].faults.remove(fault)));
+            }
+        }
+    }
+
+    /// Removes moves of hostile parties, and kinds of messages from the remaining ones.
+    fn remove_moves(&mut self) {
+        for at in (0..self.plan.moves.len()).rev() {
+            if self.try_change(|plan| drop(plan.moves.remove(at))) {
+                continue;
+            }
+            for kind in Kind::ALL {
+                self.try_change(|plan| {
+                    if let Some(kinds) = plan.moves[at].action.kinds_mut() {
+                        kinds.remove(&kind);
+                    }
+                });
             }
         }
     }
@@ -187,5 +207,6 @@ fn keep_replicas(plan: &mut Plan, replicas: u16) {
         let max = plan.max_faulty().saturating_sub(twins);
         let kept: Vec<ReplicaId> = plan.byzantine().into_iter().take(max).collect();
         plan.byzantine_behaviours.retain(|(id, _)| kept.contains(id));
+        plan.players.retain(|id| kept.contains(id));
     }
 }

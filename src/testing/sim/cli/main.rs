@@ -22,7 +22,8 @@ mod runs;
 mod show;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
-use clap::{Parser, ValueEnum};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, ValueEnum};
 use quorate_byzantine::behaviours;
 use quorate_sim::recording::Keep;
 use quorate_sim::shrink::{Failing, Shrunk, shrink};
@@ -53,6 +54,7 @@ const MISSING_COVERAGE: u8 = 13;
   quorate-sim --seed 42 --html run.html             draw it as a space-time diagram
   quorate-sim --seed 42 --shrink                    find a smaller run with the same failure
   quorate-sim --search 10000 --seeds 0..8           search for schedules that reach new states
+  quorate-sim --search 2000 --seeds 0..2 --hostile-party    search for stalls
   quorate-sim --schedule 42.7.1093 --trace          rerun a schedule that a search found
   quorate-sim --behaviour two-faced --replicas 7    two colluding byzantine replicas of seven
   quorate-sim --control lying-disks --seeds 0..50   check that a broken assumption is detected
@@ -70,8 +72,9 @@ struct Simulate {
     /// Go on after a failure, and list all runs that have failed
     #[arg(long, conflicts_with = "single")]
     keep_going: bool,
-    /// Spend this many runs per seed searching for short schedules that reach new states
-    #[arg(long, value_name = "RUNS", conflicts_with_all = ["seed", "replicas", "behaviour"])]
+    /// Spend this many runs per seed searching for short schedules that reach new states or,
+    /// with --hostile-party, for the longest wait of a client
+    #[arg(long, value_name = "RUNS", conflicts_with_all = ["seed", "behaviour"])]
     search: Option<u64>,
     /// Run one schedule, by the name that a search printed
     #[arg(long, value_name = "NAME", value_parser = parse_schedule, group = "single")]
@@ -93,7 +96,7 @@ struct Simulate {
     #[arg(conflicts_with_all = ["search", "schedule", "behaviour", "control"])]
     link_mbits: Option<u64>,
     /// Instead of faults: default settings, and f parties that attack with replica, clock and client
-    #[arg(long, conflicts_with_all = ["search", "schedule", "control", "link_mbits"])]
+    #[arg(long, conflicts_with_all = ["control", "link_mbits"])]
     hostile_party: bool,
     /// Instead of faults: default settings, and three terms of 10 or 16 replicas on slow links
     #[arg(long, conflicts_with_all = ["search", "schedule", "control", "bad_release"])]
@@ -156,7 +159,13 @@ fn behaviour_names() -> PossibleValuesParser {
 }
 
 fn main() -> ExitCode {
-    Simulate::parse().run()
+    let simulate = Simulate::parse();
+    if simulate.search.is_some() && simulate.replicas.is_some() && !simulate.hostile_party {
+        let problem = "a search for forks always has four replicas: remove --replicas, or add \
+                       --hostile-party to search for stalls";
+        <Simulate as CommandFactory>::command().error(ErrorKind::ArgumentConflict, problem).exit();
+    }
+    simulate.run()
 }
 
 impl Simulate {
@@ -294,6 +303,9 @@ impl Simulate {
             return say!("{}", show::as_json(sum, shrunk, missing, &command, &failed));
         }
         say!("{}\n\n{}\n", show::coverage(sum), show::totals(sum));
+        if let Some((wait, schedule)) = &sum.longest_wait {
+            say!("the longest wait within the bound was {wait}: {}", self.command(schedule));
+        }
         match &sum.failure {
             None => say!("all invariants held"),
             Some(failure) => say!("{}", show::failure(failure, &command)),

@@ -2,8 +2,10 @@
 
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_core::sync::Mutex;
+use quorate_core::types::Span;
 use quorate_sim as sim;
 use quorate_sim::search::Search;
+use quorate_sim::world::Wait;
 use quorate_sim::{Coverage, Options, Report};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -50,6 +52,8 @@ pub struct Sum {
     /// Faults, events and messages that occurred.
     pub coverage: Coverage,
     pub proof_trace: Vec<String>,
+    /// The longest wait of a client that a search for stalls has found within the bound.
+    pub longest_wait: Option<(Span, Options)>,
     /// The failure with the lowest seed.
     pub failure: Option<Failure>,
     /// Each failed run with its cause, by its seed or that of its search. A whole [`Failure`] has
@@ -88,6 +92,14 @@ impl Sum {
         self.requests.push(report.requests);
         self.coverage.merge(&report.coverage);
         self.proof_trace.extend_from_slice(&report.proof_trace);
+    }
+
+    fn note_wait(&mut self, schedule: &Options, report: &Report) {
+        if let Some(wait) = report.waits.get(&Wait::Outcome)
+            && self.longest_wait.as_ref().is_none_or(|(longest, _)| wait > longest)
+        {
+            self.longest_wait = Some((*wait, schedule.clone()));
+        }
     }
 
     fn fail(&mut self, failure: Failure) {
@@ -148,13 +160,14 @@ pub fn run_all(range: Range<u64>, sweep: Sweep, options: impl Fn(u64) -> Options
 pub fn search_all(range: Range<u64>, sweep: Sweep, count: u64, options: &Options) -> Sum {
     let bar = progress((range.end - range.start).saturating_mul(count));
     let sum = for_each_seed(range, sweep, |seed, sum, is_needed| {
-        let mut search = Search::new(seed);
+        let mut search = Search::new(seed, options);
         for _ in 0..count {
-            let schedule = search.propose(options);
+            let schedule = search.propose();
             let outcome = run_one(&schedule);
             bar.inc(1);
             if let Ok(report) = &outcome {
                 search.learn(&schedule, report);
+                sum.lock().note_wait(&schedule, report);
             }
             if add_outcome(sum, seed, outcome) || !is_needed() {
                 return true;

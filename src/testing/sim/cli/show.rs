@@ -96,6 +96,9 @@ struct Summary<'a> {
     simulated_hours: f64,
     messages_median: u64,
     requests_median: u64,
+    /// The longest wait within the bound, and its schedule, after a search for stalls.
+    longest_wait_ms: Option<u64>,
+    longest_wait_schedule: Option<String>,
     coverage: &'a BTreeMap<String, u64>,
     missing_coverage: &'a [String],
     failure: Option<FailedRun<'a>>,
@@ -150,6 +153,8 @@ pub fn as_json(
         simulated_hours: hours(sum),
         messages_median: sum.median_messages(),
         requests_median: sum.median_requests(),
+        longest_wait_ms: sum.longest_wait.as_ref().map(|(wait, _)| wait.0 / 1_000),
+        longest_wait_schedule: sum.longest_wait.as_ref().map(|(_, options)| options.schedule()),
         coverage: &sum.coverage.0,
         missing_coverage: missing,
         failure,

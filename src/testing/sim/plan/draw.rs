@@ -73,6 +73,8 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         starves_watches: true,
         max_step_delay: Span(if random.in_thousand(500) { random.between(200, 3_000) } else { 0 }),
         byzantine_behaviours: Vec::new(),
+        players: Default::default(),
+        moves: Vec::new(),
         keeps_faulty_primaries: keeps_faulty_primaries(options.seed),
         behaviour_period: Span::milliseconds(random.between(100, 1_500)),
         twins: None,

@@ -11,13 +11,16 @@ mod draw;
 mod fault;
 mod hostile_party;
 mod large_cluster;
+mod moves;
 mod phase;
 mod restarts;
+mod stalls;
 
 pub use authority::{Authority, Theme};
 pub use change::{ClientEdit, MemberChange};
 pub use costs::{Link, Tcp};
 pub use fault::{CRASH_POINTS, CrashPoint, Fault, Stage};
+pub use moves::{Action, Age, Kind, Move};
 pub use phase::{
     ActiveRule, EVENTS, Event, Fate, MESSAGE_KINDS, MessageInfo, MessageKinds, Numbers, Phase,
     ReplicaSet, Rule, Trigger, Views,
@@ -176,6 +179,9 @@ pub struct Plan {
     /// Byzantine replicas and their behaviours. A replica with several behaviours changes between
     /// them.
     pub byzantine_behaviours: Vec<(ReplicaId, &'static str)>,
+    /// Byzantine replicas that have no behaviour, and play [`Plan::moves`] instead.
+    pub players: BTreeSet<ReplicaId>,
+    pub moves: Vec<Move>,
     /// Whether replicas keep a primary that is proven faulty.
     pub keeps_faulty_primaries: bool,
     /// Time after which a byzantine replica changes its behaviour.
@@ -219,6 +225,10 @@ impl Plan {
             large_cluster::draw(&mut random, &mut plan, options);
             return plan;
         }
+        if options.hostile_party && options.directed {
+            stalls::draw(&mut random, &mut plan, options);
+            return plan;
+        }
         if hostile_party::is_selected(options) {
             hostile_party::draw(&mut random, &mut plan, options);
             return plan;
@@ -251,7 +261,7 @@ impl Plan {
 
     /// Returns all replicas that are byzantine from the beginning.
     pub fn byzantine(&self) -> BTreeSet<ReplicaId> {
-        self.byzantine_behaviours.iter().map(|(id, _)| *id).collect()
+        self.byzantine_behaviours.iter().map(|(id, _)| id).chain(&self.players).copied().collect()
     }
 
     /// Returns all planned faults, also those in phases.

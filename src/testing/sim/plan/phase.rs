@@ -109,7 +109,7 @@ pub enum ReplicaSet {
 }
 
 impl ReplicaSet {
-    fn contains(self, id: ReplicaId) -> bool {
+    pub fn contains(self, id: ReplicaId) -> bool {
         match self {
             ReplicaSet::All => true,
             ReplicaSet::Only(member) => member == id,
@@ -166,6 +166,8 @@ pub enum Event {
     /// A replica may vote after a start or in a new epoch.
     MayVote,
     TurnsFaulty,
+    /// A replica begins to fetch a state. Only the search for stalls has this event.
+    BeginsTransfer,
 }
 
 pub const EVENTS: [Event; 10] = [

@@ -5,7 +5,9 @@
 use quorate_byzantine::behaviours;
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_sim as sim;
-use quorate_sim::plan::{Fault, Link};
+use quorate_sim::plan::{Action, Age, Fault, Kind, Link, Move, ReplicaSet};
+use quorate_sim::search::Search;
+use quorate_sim::world::Wait;
 use quorate_sim::{Control, Invariant, Options, Plan, Report};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -49,6 +51,62 @@ fn hostile_parties_stay_within_their_bounds() {
         let shortened = "run a hostile term after shortened ones";
         assert!(reports.any(|report| report.coverage.0.contains_key(shortened)));
     }
+}
+
+/// Runs a schedule of the search for stalls in which the first primary plays these moves throughout.
+fn play(moves: &[(Action, ReplicaSet)], change: fn(&mut Plan)) -> Report {
+    let options = Options { seed: 1, hostile_party: true, directed: true, ..Options::default() };
+    let mut plan = Plan::of(&options);
+    let throughout = |(action, peers)| Move { action, peers, phases: 1..plan.phases.len() };
+    plan.moves = moves.iter().cloned().map(throughout).collect();
+    plan.players = [ReplicaId(0)].into();
+    change(&mut plan);
+    sim::run_plan(plan, &options)
+}
+
+/// The control of the search for stalls: with three times the timeout, a deadline exceeds the bound.
+#[test]
+fn wait_beyond_the_published_bound_fails_a_schedule() {
+    let censorship = [(Action::Ignore([Kind::Request].into()), ReplicaSet::All)];
+
+    let usual = play(&censorship, |_| {});
+    let patient = play(&censorship, |plan| plan.settings.view_change_timeout = Span::seconds(3));
+
+    assert_eq!(usual.violation, None);
+    assert!(usual.waits[&Wait::Outcome] >= Span::seconds(4));
+    let stall = patient.violation.expect("a stall");
+    assert!(stall.description.contains("a light client has waited"), "{stall}");
+}
+
+/// TR-3: the moves can hold up a replica that is behind, but not for the extension of a slow link.
+#[test]
+fn moves_hold_a_fetch_only_briefly() {
+    let victim = ReplicaSet::Only(ReplicaId(3));
+    let moves = [
+        (Action::FillWindow { value_bytes: 1 }, ReplicaSet::All),
+        (Action::Drop(Kind::ALL.into()), victim),
+        (Action::Repeat([Kind::Proposal].into(), Age::First), victim),
+    ];
+
+    let report = play(&moves, |_| {});
+
+    assert_eq!(report.violation, None);
+    let transfer = report.waits[&Wait::State];
+    assert!((Span::milliseconds(600)..Span::seconds(2)).contains(&transfer), "{transfer}");
+}
+
+#[test]
+fn schedules_of_a_search_for_stalls_are_replayed_by_their_names() {
+    let mut search = Search::new(0, &Options { hostile_party: true, ..Options::default() });
+    for _ in 0..50 {
+        let schedule = search.propose();
+        let report = run(schedule.clone());
+        if !schedule.changes.is_empty() {
+            return assert_eq!(run(schedule).digest, report.digest);
+        }
+        search.learn(&schedule, &report);
+    }
+    panic!("the search never changes a schedule");
 }
 
 /// Sixteen take a minute, and are left to the random seeds and the long tier.

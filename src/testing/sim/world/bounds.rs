@@ -4,7 +4,7 @@
 //! All times are measured from outside, as a user would. The honest clients keep the cluster busy,
 //! so the time of a view is its busy time.
 
-use super::{Purpose, Task, World};
+use super::{Purpose, Task, Wait, World};
 use quorate_core::types::{Instant, ReplicaId, Span, View};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation};
@@ -28,7 +28,7 @@ const RENEWED_LEASE: LeaseId = LeaseId(1_000);
 /// A further lease is granted and abandoned this often.
 const ABANDONING_INTERVAL: Span = Span::seconds(2);
 
-/// The promises for a number of hostile parties. The published waits add a margin for real machines.
+/// The promises for a number of hostile parties.
 struct Promises {
     /// The share of all hostile primaries together, per thousand.
     share: u64,
@@ -39,6 +39,16 @@ struct Promises {
 }
 
 impl Promises {
+    /// The figures of the threat model, which the search for stalls tries to exceed.
+    fn published(hostile_parties: u64) -> Promises {
+        Promises {
+            longest_wait: Span::seconds(2 + 6 * hostile_parties),
+            lease: Span::seconds(20 * hostile_parties - 5),
+            ..Promises::beside(hostile_parties)
+        }
+    }
+
+    /// The fixed attacks achieve less than a search, so their limits are tighter.
     fn beside(hostile_parties: u64) -> Promises {
         Promises {
             share: match hostile_parties {
@@ -69,8 +79,6 @@ pub(super) struct Bounds {
     /// When each abandoned lease was first seen in the state.
     abandoned: BTreeMap<LeaseId, Option<Instant>>,
     next_abandoned: Instant,
-    /// When each correct replica was last seen outside a state transfer.
-    had_state_at: BTreeMap<ReplicaId, Instant>,
 }
 
 impl World {
@@ -83,18 +91,28 @@ impl World {
             self.note_execution();
             return self.check_view_changes();
         }
+        self.measure_waits_of_replicas();
         self.check_timeouts();
-        self.check_terms();
-        self.check_transfers();
         self.renew_lease();
-        self.abandon_leases();
+
+        // The schedules of a search are too short for a round of terms, and fill windows themselves.
+        if self.plan.players.is_empty() {
+            self.check_terms();
+            self.check_transfers();
+            self.abandon_leases();
+        }
     }
 
     fn promises(&self) -> Promises {
-        Promises::beside(self.plan.max_faulty() as u64)
+        let parties = self.plan.max_faulty() as u64;
+        if self.plan.players.is_empty() {
+            Promises::beside(parties)
+        } else {
+            Promises::published(parties)
+        }
     }
 
-    fn witness(&self) -> &Replica {
+    pub(super) fn witness(&self) -> &Replica {
         self.reliable_nodes().find_map(|node| node.replica.as_ref()).expect("none crashes")
     }
 
@@ -207,14 +225,8 @@ impl World {
     /// While the hostile replicas are silent, the cluster needs each correct one. So a client may
     /// wait for as long as a transfer takes, even if this load does not fill the window (TR-5).
     fn check_transfers(&mut self) {
-        let replicas = self.reliable_nodes().filter_map(|node| node.replica.as_ref());
-        let current = replicas.filter(|replica| !replica.is_in_transfer()).map(Replica::id);
-        for id in Vec::from_iter(current) {
-            self.bounds.had_state_at.insert(id, self.now);
-        }
-        let longest = self.bounds.had_state_at.values().map(|at| self.now.since(*at)).max();
         let limit = self.promises().longest_wait;
-        let holds = longest <= Some(limit);
+        let holds = self.waits.longest[&Wait::State] <= limit;
         self.require_bound(holds, || format!("a state transfer has taken more than {limit}"));
     }
 
@@ -222,6 +234,7 @@ impl World {
     pub(super) fn check_wait_of_client(&mut self, submitted: Instant) {
         let waited = self.now.since(submitted);
         let limit = if self.plan.has_hostile_party {
+            self.waits.record(Wait::Outcome, waited);
             self.promises().longest_wait
         } else if self.plan.is_large_cluster && self.plan.byzantine_behaviours.is_empty() {
             LONGEST_WAIT_IN_LARGE_CLUSTER

@@ -81,6 +81,10 @@ impl Client {
         has_all_results || self.has_given_up
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
     pub(super) fn waits_for(&self, purpose: Purpose) -> bool {
         self.pending.values().any(|request| request.purpose == purpose)
     }

@@ -11,7 +11,9 @@ use super::replicas::{DiskStatus, Membership, Node};
 use super::{Host, Task, World};
 use crate::plan::{Event, Fault};
 use crate::recording::Participant;
-use quorate_byzantine::{AlternatingBehaviour, BehaviourKind, ByzantineReplica, behaviours};
+use quorate_byzantine::{
+    AlternatingBehaviour, Behaviour, BehaviourKind, ByzantineReplica, behaviours,
+};
 use quorate_core::crypto::Signer;
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::ActiveEpoch;
@@ -43,6 +45,12 @@ impl World {
             self.coverage.count(&format!("behaviour {}", role.name));
         }
         let behaviours = roles.iter().map(|role| (role.create)()).collect();
+        let behaviour = AlternatingBehaviour::new(behaviours, self.plan.behaviour_period);
+        self.give_behaviour(host, Box::new(behaviour), &names.join(", "));
+    }
+
+    pub(super) fn give_behaviour(&mut self, host: Host, behaviour: Box<dyn Behaviour>, name: &str) {
+        let id = self.nodes[host].id;
         let identity: Arc<dyn Signer> =
             Arc::from(self.plan.signatures.signer(self.identity_index(id)));
         let node = &mut self.nodes[host];
@@ -67,11 +75,8 @@ impl World {
         for packet in node.received.drain(..) {
             byzantine.receive(packet.message.clone());
         }
-        node.byzantine = Some((
-            byzantine,
-            Box::new(AlternatingBehaviour::new(behaviours, self.plan.behaviour_period)),
-        ));
-        self.record_note(Participant::Replica(id), || format!("byzantine: {}", names.join(", ")));
+        node.byzantine = Some((byzantine, behaviour));
+        self.record_note(Participant::Replica(id), || format!("byzantine: {name}"));
         self.checker.mark_byzantine(id);
         self.record_faulty(id);
     }

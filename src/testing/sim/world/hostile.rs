@@ -74,7 +74,8 @@ impl World {
             _ => MAX_ATTACKS,
         };
         let keys = vec![(id, self.plan.signatures.signer(key))];
-        let pause = Span::milliseconds(random.below(2_000));
+        let latest_start = if self.plan.players.is_empty() { 2_000 } else { 1 };
+        let pause = Span::milliseconds(random.below(latest_start));
         let session = SessionId::first(ProcessId(0));
         self.hostile.push(Hostile { id, attack, keys, random, left, number: 1, session });
         self.schedule_after(pause, Task::RunHostileClient { hostile: nth });

@@ -2,6 +2,7 @@
 //! `bounds` checks how little that gains.
 
 use super::{Task, World};
+use crate::plan::Action;
 use quorate_core::random::Random;
 use quorate_core::types::{
     ClientProcess, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span,
@@ -29,6 +30,15 @@ const FIRST_LEASE: u64 = 1 << 32;
 /// (WK-2), which the checker's model does not count.
 const LEVELS: u64 = 150;
 const LEVEL_BYTES: usize = 20_000;
+
+/// The pause between two requests that fill a window.
+const FILLING_PAUSE: Span = Span::milliseconds(1);
+
+/// Batches take most of a run's time, so such a client gives up after so many stable checkpoints.
+const MAX_CHECKPOINTS: u64 = 6;
+
+/// The number of nested keys that such a client overwrites in turn.
+const FILLED_LEVELS: u64 = 16;
 
 /// A request before it is signed.
 struct Draft {
@@ -64,12 +74,20 @@ fn put_of(bytes: u64) -> Blob {
     KvOperation::put(OWN_PREFIX, &vec![b'+'; bytes as usize]).to_bytes().into()
 }
 
+fn nested_put(level: u64, bytes: usize) -> Blob {
+    let key = [OWN_PREFIX, &vec![b'a'; level as usize]].concat();
+    KvOperation::put(&key, &vec![b'+'; bytes]).to_bytes().into()
+}
+
 impl World {
     /// The first client deposes correct primaries, the second tries anything, and the third shapes
     /// the tree.
     pub(super) fn serve_hostile_party(&mut self, nth: usize) {
         if self.healed.is_some() {
             return;
+        }
+        if !self.plan.players.is_empty() {
+            return self.fill_window(nth);
         }
         self.schedule_after(PAUSE, Task::RunHostileClient { hostile: nth });
 
@@ -84,15 +102,45 @@ impl World {
         }
     }
 
+    /// Plays [`Action::FillWindow`]. The client sends a request only when the primary has room for
+    /// another batch, because requests that wait would share one.
+    fn fill_window(&mut self, nth: usize) {
+        if self.witness().stable().0 >= MAX_CHECKPOINTS * self.plan.parameters.checkpoint_interval {
+            return;
+        }
+        self.schedule_after(FILLING_PAUSE, Task::RunHostileClient { hostile: nth });
+        let value_bytes = self.actions(None).find_map(|action| match action {
+            Action::FillWindow { value_bytes } => Some(*value_bytes),
+            _ => None,
+        });
+        let Some(value_bytes) = value_bytes else { return };
+        let primary = self.witness().epoch().committee().primary(self.witness().view());
+        let replica = self.nodes[usize::from(primary.0)].replica.as_ref().expect("none crashes");
+        let settings = &self.plan.settings;
+        let is_ally = self.plan.players.contains(&primary);
+        let room = if is_ally { settings.pipeline } else { settings.eager_batches };
+        if replica.memory_usage().waiting as u64 >= room {
+            return;
+        }
+
+        let first = self.hostile[nth].number;
+        self.hostile[nth].number += 1;
+        let draft = Draft {
+            session: SessionId::first(ProcessId(0)),
+            first,
+            acknowledged: first.saturating_sub(4 * settings.pipeline),
+            operations: vec![nested_put(first % FILLED_LEVELS, value_bytes)],
+        };
+        self.send_draft(nth, draft, &[primary]);
+    }
+
     /// Writes `a`, `aa`, `aaa` and so on, and then the longest key again and again. A download
     /// learns of each level only from the one above, so it can ask for only one part at a time.
     fn write_nested_key(&mut self, nth: usize) {
         let number = self.hostile[nth].number;
         self.hostile[nth].number += 1;
         let level = number.min(LEVELS);
-        let key = [OWN_PREFIX, &vec![b'a'; level as usize]].concat();
-        let value = vec![b'+'; if level < LEVELS { LEVEL_BYTES } else { 1 }];
-        let put = KvOperation::put(&key, &value).to_bytes().into();
+        let put = nested_put(level, if level < LEVELS { LEVEL_BYTES } else { 1 });
         let draft = Draft::new(SessionId::first(ProcessId(0)), number, vec![put]);
         self.send_draft(nth, draft, &Vec::from_iter(self.replicas()));
     }

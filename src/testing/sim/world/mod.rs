@@ -12,6 +12,7 @@
 //! | `party` | follows the ledger, and uses the signatures that it collects |
 //! | `clients`, `hostile` | correct and hostile clients |
 //! | `hostile_party`, `bounds` | a client that works with the byzantine replicas, and the limits of what they gain |
+//! | `moves`, `waits` | the moves of hostile parties, and the waits that guide a search for stalls |
 //! | `actors` | parties and their clients, which attempt anything |
 //! | `watches` | lets clients watch keys, and read from a mirror |
 //! | `locks` | lets clients compete for a lock |
@@ -39,6 +40,7 @@ mod hostile_party;
 mod injection;
 mod locks;
 mod members;
+mod moves;
 mod network;
 mod novelty;
 mod observer;
@@ -53,6 +55,7 @@ mod socket;
 mod tcp;
 mod traffic;
 mod verdict;
+mod waits;
 mod watches;
 
 use self::actors::Actors;
@@ -65,6 +68,7 @@ use self::network::{Links, Packet};
 pub use self::novelty::{ReachedStates, Situation};
 use self::phases::Phases;
 use self::replicas::Node;
+pub use self::waits::{LongestWaits, Wait};
 use crate::checker::Checker;
 use crate::plan::{ClientAttack, Fault, MemberChange, Plan};
 use crate::recording::{Participant, Recording, Tag};
@@ -75,7 +79,9 @@ use quorate_core::model::public_keys;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientProcess, Epoch, Instant, ReplicaId, Span};
-use quorate_message::{ClientMessage, ClientProfile, Genesis, Reject, ToClient, VerifiedGenesis};
+use quorate_message::{
+    ClientMessage, ClientProfile, Genesis, PeerMessage, Reject, ToClient, VerifiedGenesis,
+};
 use quorate_state::{KeyRange, Right};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
@@ -133,6 +139,8 @@ enum Task {
     WatchRollout { target: Release },
     CloseConnection { from: ReplicaId, to: Host },
     TickByzantine { host: Host },
+    SendHeld { from: Host, to: ReplicaId, message: Box<PeerMessage> },
+    RepeatOldMessages,
     TickClient { client: usize },
     SubmitRequest { client: usize },
     SubmitLockStep { client: usize, step: LockStep },
@@ -188,6 +196,8 @@ pub struct World {
     hostile: Vec<Hostile>,
     actors: Actors,
     bounds: bounds::Bounds,
+    waits: waits::Waits,
+    old_messages: moves::OldMessages,
     checkup: Checkup,
     rollout: rollout::Rollout,
     links: Links,
@@ -250,6 +260,8 @@ impl World {
             hostile: Vec::new(),
             actors,
             bounds: Default::default(),
+            waits: Default::default(),
+            old_messages: Default::default(),
             rollout: Default::default(),
             // A run on given links measures time and traffic, to which a checkup would add its own.
             checkup: if options.link_mbits.is_some() { Checkup::Over } else { Checkup::Due },
@@ -298,6 +310,9 @@ impl World {
         if world.plan.has_hostile_party || world.plan.is_large_cluster {
             world.schedule_at(Instant(0), Task::CheckBounds);
         }
+        if !world.plan.players.is_empty() {
+            world.schedule_at(Instant(0), Task::RepeatOldMessages);
+        }
         if world.plan.has_party {
             world.schedule_at(Instant(0), Task::RunParty);
         }
@@ -317,6 +332,12 @@ impl World {
         for id in self.plan.byzantine() {
             let behaviours: Vec<&str> = self.plan.behaviours_of(id).collect();
             self.turn_byzantine(usize::from(id.0), &behaviours);
+        }
+        for id in self.plan.players.clone() {
+            self.give_behaviour(usize::from(id.0), Box::new(moves::Player), "plays moves");
+        }
+        for planned in self.plan.moves.clone() {
+            self.log(|| format!("** {planned:?}"));
         }
         if let Some(id) = self.plan.twins {
             self.coverage.count("behaviour twins");
@@ -350,7 +371,7 @@ impl World {
             self.steps += 1;
             self.update_digest();
             self.run_task(task);
-            if self.rollout.needs_restore {
+            if self.rollout.needs_restore || self.has_measured_all_waits() {
                 return self.finish(options);
             }
             if self.has_settled() {
@@ -423,6 +444,8 @@ impl World {
             Task::RunParty => self.run_party(),
             Task::CloseConnection { from, to } => self.close_connection(from, to),
             Task::TickByzantine { host } => self.tick_byzantine(host),
+            Task::SendHeld { from, to, message } => self.send_as_player(from, to, *message),
+            Task::RepeatOldMessages => self.repeat_old_messages(),
             Task::TickClient { client } => self.tick_client(client),
             Task::SubmitRequest { client } => self.submit_request(client),
             Task::SubmitLockStep { client, step } => self.submit_lock_step(client, step),

@@ -195,6 +195,9 @@ impl World {
     }
 
     pub(super) fn send_to_peer(&mut self, from: Host, to: ReplicaId, packet: &Rc<Packet>) {
+        if self.is_player(from) {
+            return self.play_outgoing(from, to, packet.message.clone());
+        }
         if self.nodes[from].byzantine.is_some() {
             return self.send_byzantine(from, to, packet.epoch, packet.message.clone());
         }
@@ -394,7 +397,11 @@ impl World {
             self.party.learn(packet.epoch, &packet.message);
         }
         self.record_arrival(tag);
-        if packet.origin == Origin::Outbox || self.is_worth_sending(to, &packet) {
+        if self.is_player(to) {
+            if let Some(frame) = self.play_incoming(from, &packet.message) {
+                self.receive_frame(Remote::Replica(from), to, frame.into());
+            }
+        } else if packet.origin == Origin::Outbox || self.is_worth_sending(to, &packet) {
             self.receive_frame(Remote::Replica(from), to, packet.frame.clone());
         }
     }
@@ -480,7 +487,7 @@ impl World {
         message: Rc<ClientMessage>,
         tag: Tag,
     ) {
-        if self.is_running(to) {
+        if self.is_running(to) && !self.ignores_client(to, from.client, &message) {
             self.record_arrival(tag);
             self.receive_frame(Remote::Client(from), to, wire::encode(&*message).into());
         }

@@ -21,6 +21,10 @@ pub(super) struct Phases {
 }
 
 impl Phases {
+    pub(super) fn current(&self) -> Option<usize> {
+        self.begun.checked_sub(1)
+    }
+
     /// Returns the fate of a message by the first matching rule, and the last phase of that rule.
     pub(super) fn fate(
         &self,
@@ -126,7 +130,7 @@ impl World {
             return;
         }
         self.record_state(event);
-        let Some(present) = self.phases.begun.checked_sub(1) else { return };
+        let Some(present) = self.phases.current() else { return };
         if self.plan.phases.get(present).is_some_and(|phase| phase.ends.matches(event, by)) {
             self.schedule_after(
                 quorate_core::types::Span(0),
@@ -144,6 +148,9 @@ impl World {
             Notice::Stable(..) => self.trigger(Event::Stable, by),
             Notice::BeganEpoch(..) => self.trigger(Event::BeginsEpoch, by),
             Notice::MayVote => self.trigger(Event::MayVote, by),
+            Notice::TransferBegan(_) if self.plan.has_hostile_party => {
+                self.trigger(Event::BeginsTransfer, by);
+            }
             _ => {}
         }
     }

@@ -18,9 +18,7 @@ use quorate_core::random::Random;
 use quorate_core::types::{Digest, Epoch, Instant, Nonce, ReplicaId, Span};
 use quorate_driver::{Host as _, Server};
 use quorate_message::{ActiveEpoch, Verifier};
-use quorate_replica::{
-    DiskContents, Notice, Now, Remote, Replica, ReplicaSettings, StartError, StartOptions,
-};
+use quorate_replica::{DiskContents, Notice, Now, Remote, Replica, StartError, StartOptions};
 use quorate_storage::{DiskOwner, StorageError};
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
@@ -212,12 +210,16 @@ impl World {
             }
             Err(error) => panic!("{:?} wrote invalid data: {error}", node.id),
         };
+        let mut settings = self.plan.settings;
+        settings.decline_turn = self.plan.decliners.contains(&node.id);
+        if self.plan.players.contains(&node.id) {
+            // A hostile party chooses its own settings, and these fill a window most quickly.
+            settings.eager_batches = settings.pipeline;
+            settings.batching_delay = Span::ZERO;
+        }
         let origin = StartOptions {
             id: node.id,
-            settings: ReplicaSettings {
-                decline_turn: self.plan.decliners.contains(&node.id),
-                ..self.plan.settings
-            },
+            settings,
             identity: self.plan.signatures.identity(key),
             create_signer: self.plan.signatures.factory(),
             first_secret,

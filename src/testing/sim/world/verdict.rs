@@ -104,6 +104,7 @@ impl World {
             simulated: Span(self.now.0),
             coverage: self.coverage,
             reached: self.reached,
+            waits: self.waits.longest,
             digest: self.digest,
             proof_trace: self.checker.take_proof_trace(),
             violation: self.checker.violation,
