@@ -408,7 +408,6 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    #[ignore = "slow without optimization"]
     fn policies_match_model(seed: u64) {
         let mut store = Parties::new();
         let mut model = Model::new(RequestLimits::default().history_bytes);

@@ -186,7 +186,6 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
     #[test]
-    #[ignore = "slow without optimization"]
     fn histories_match_the_model_and_hide_no_change(seed: u64) {
         run_across_the_switch(&mut Random::new(seed));
     }
