@@ -219,6 +219,16 @@ fn damage_and_scrub(process: &mut Process, files: &SimulatedFiles, place: &Place
 
 fn assert_intact_after_power_failure(process: &Process, files: &SimulatedFiles) {
     files.lose_power(0);
+
+    // A scrub that overlooks one copy would overlook it again below, so we compare them ourselves.
+    let is_small =
+        |path: &PathBuf| path.ends_with("manifest") || path.starts_with(data().join("links"));
+    for path in files.paths().into_iter().filter(is_small) {
+        let bytes = files.restart().read(&path).expect("the file was repaired");
+        let (first, second) = bytes.split_at(bytes.len() / 2);
+        assert!(first == second, "the copies in {path:?} differ");
+    }
+
     let mut next = Process::start(files).expect("all damage was repaired");
     assert_eq!(next.storage.health(), DiskHealth::default());
     assert_complete(&next.found, &process.found);
@@ -239,13 +249,19 @@ fn assert_scrub_repairs(disk: &SimulatedFiles, places: &[Place]) {
     }
 }
 
-/// ST-13
+/// ST-13. The end of a file alone would miss the first copy of a small file, and each frame or
+/// value that an intact one follows.
 #[test]
-fn scrub_repairs_any_damage_at_the_end_of_any_file() {
+fn scrub_repairs_any_damage_from_the_start_to_the_end_of_any_file() {
     let disk = used_disk();
     let places = Place::all(&disk, data());
     let kinds = places.chunk_by(|one, other| one.path == other.path && one.damage == other.damage);
-    assert_scrub_repairs(&disk, &Vec::from_iter(kinds.flat_map(<[Place]>::last).cloned()));
+    for kind in kinds {
+        let mut sample =
+            Vec::from_iter((0..=4).map(|quarter| kind[(kind.len() - 1) * quarter / 4].clone()));
+        sample.dedup_by_key(|place| place.at);
+        assert_scrub_repairs(&disk, &sample);
+    }
 }
 
 /// ST-13
