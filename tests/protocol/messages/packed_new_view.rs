@@ -6,8 +6,8 @@ use quorate_core::wire::{self, Blob, List};
 use quorate_message::{
     Endorsement, NewView, Parameters, PeerMessage, Reject, Signed, VerifiedPeerMessage,
 };
-use world::certificates::{CLIENTS, digest, parameters};
-use world::{Cluster, prepared_of};
+use world::certificates::{CLIENTS, digest, endorsements, parameters};
+use world::{Cluster, Signatures, prepared_of};
 
 /// Has certificates with different signers, two proposals for one number, and a gap.
 pub(crate) fn sample(cluster: &Cluster) -> Signed<NewView> {
@@ -54,13 +54,24 @@ fn crafted(view_changes: usize, tables: usize, signers: u16, rows: &[u8]) -> Vec
 
 #[test]
 fn largest_new_view_of_sixteen_replicas_arrives_with_each_prepare_sent_once() {
-    let cluster =
-        Cluster::new(16, CLIENTS, Parameters { checkpoint_interval: 1, window: 2, ..parameters() });
-    let stable = cluster.any_stable(1, digest("state"));
+    let parameters = Parameters::default();
+    let signatures = Signatures::Modelled { forgeable: Vec::new() };
+    let cluster = Cluster::with_signatures(16, CLIENTS, parameters, signatures);
+    let checkpoint = parameters.checkpoint_interval;
+    let stable = cluster.any_stable(checkpoint, digest("state"));
+    let backups = Vec::from_iter(1..16);
+    let votes_for = |seq| {
+        let prepares = endorsements(&backups, |by| cluster.prepare(by, 0, seq, digest("batch")));
+        prepared_of(cluster.pre_prepare(0, seq, digest("batch")), prepares)
+    };
+    let window = checkpoint + 1..=checkpoint + parameters.window;
+    let all_votes = Vec::from_iter(window.map(votes_for));
     let view_change = |by: u16| {
-        let backups = Vec::from_iter((by..by + 10).map(|backup| 1 + backup % 15));
-        let prepared = [2, 3].map(|seq| cluster.prepared(0, seq, digest("batch"), &backups));
-        cluster.view_change_with(by, 1, Some(stable.clone()), prepared.into())
+        let first = usize::from(by % 6);
+        let prepared = all_votes.iter().map(|votes| {
+            prepared_of(votes.proposal().clone(), votes.prepares()[first..first + 10].to_vec())
+        });
+        cluster.view_change_with(by, 1, Some(stable.clone()), prepared.collect())
     };
     let new_view = cluster.new_view(1, (0..11).map(view_change).collect());
     let largest = cluster.epoch.parameters.max_new_view_bytes(cluster.committee);
@@ -68,9 +79,9 @@ fn largest_new_view_of_sixteen_replicas_arrives_with_each_prepare_sent_once() {
 
     let frame = pack(&cluster, &new_view);
 
-    assert_eq!(receive(&cluster, &frame), Ok(new_view));
-    for by in 1..16 {
-        assert_eq!(copies_of(cluster.prepare(by, 0, 2, digest("batch")).signature, &frame), 1);
+    assert_eq!(receive(&cluster, &frame).map(|received| received == new_view), Ok(true));
+    for prepare in all_votes.last().expect("a full window").prepares() {
+        assert_eq!(copies_of(prepare.signature, &frame), 1);
     }
 }
 
