@@ -7,5 +7,6 @@
 
 mod evidence;
 mod expectations;
+mod histories;
 mod receipts;
 mod support;
