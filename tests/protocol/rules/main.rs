@@ -30,6 +30,7 @@ mod liveness;
 mod members;
 mod moving_target;
 mod normal_case;
+mod outages;
 mod reads;
 mod receipts;
 mod rejects;

@@ -34,8 +34,14 @@ fn unknown_situation_fails_the_tests() {
 }
 
 fn run_tests(situation: &str, left_out: &[&str]) {
-    let of_whole_clusters =
-        ["bad_release::split", "liveness::", "safety::", "full_queues::", "slow_sources::"];
+    let of_whole_clusters = [
+        "bad_release::split",
+        "liveness::",
+        "outages::",
+        "safety::",
+        "full_queues::",
+        "slow_sources::",
+    ];
     let output = Command::new(std::env::current_exe().expect("this test has a file"))
         .args(of_whole_clusters.iter().chain(left_out).flat_map(|name| ["--skip", name]))
         .arg("--quiet")
