@@ -10,7 +10,7 @@ use quorate_link::PIECE_BYTES;
 use quorate_message::{Fetch, PeerMessage};
 use quorate_replica::{Input, ReplicaSettings};
 use std::collections::{BTreeMap, VecDeque};
-use world::{Cluster, Flight, R0, R1, Signatures, World, put};
+use world::{Cluster, Flight, R0, R1, R2, R3, Signatures, World, put};
 
 const HOSTILE: [ReplicaId; 2] = [R0, R1];
 const VICTIMS: [ReplicaId; 2] = [ReplicaId(5), ReplicaId(6)];
@@ -139,4 +139,24 @@ fn peers_that_deny_a_state_are_no_worse_than_silent_ones() {
     println!("{beside_silence} beside silent peers, and {beside_denials} beside denying ones");
     assert!(beside_silence <= Span::seconds(20));
     assert!(beside_denials <= beside_silence.times(2));
+}
+
+/// SY-3: all replicas are correct here, but the victim reaches only `W` of its peers. These have
+/// deleted the state by the time that they are asked for it.
+#[test]
+fn target_moves_although_half_of_the_peers_are_out_of_reach() {
+    let victim = ReplicaId(4);
+    let mut world = World::new(5);
+    world.isolate(victim);
+    world.order(1..=8);
+    world.heal();
+    world.lose(move |flight| flight.from == victim && [R2, R3].contains(&flight.to));
+    world.hold(|flight| matches!(flight.message, PeerMessage::Fetch(Fetch::Part(..))));
+    world.wait("a transfer has begun", |world| world.replica(victim.0).is_in_transfer());
+    world.order(9..=48);
+    world.release();
+
+    world.pass(Span::seconds(25));
+
+    assert!(world.have_all_executed(48), "{:?}", world.executed());
 }

@@ -330,6 +330,15 @@ impl Sources {
         self.late_times(patience, is_meant).any(|late_at| late_at > now)
     }
 
+    /// Whether a peer has left a download open, and sent no data, for longer than even the slowest
+    /// link could explain.
+    pub(super) fn is_unresponsive(&self, peer: ReplicaId, now: Instant) -> bool {
+        let Some(source) = self.sources.get(&peer) else { return false };
+        let is_long_ago = |time: Instant| now.since(time) > self.patience.limit;
+        source.open.iter().any(|request| is_long_ago(request.asked))
+            && source.delivered_at.is_none_or(is_long_ago)
+    }
+
     /// Returns until when a primary's own copy of a proposal is expected, because earlier data
     /// still arrives.
     pub(super) fn expects_proposal_until(&self, primary: ReplicaId, seq: Seq) -> Option<Instant> {

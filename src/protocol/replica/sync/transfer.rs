@@ -50,6 +50,21 @@ impl Transfer {
         Transfer::new(target, assembly)
     }
 
+    /// Whether too few peers are left that could send the rest of this state (SY-3).
+    ///
+    /// A new target wastes all parts that are on their way. The faulty peers and those that are
+    /// behind are fewer than `Q - 1`, so they cannot cause that at each checkpoint. Peers that we
+    /// cannot reach count, too, because we would otherwise wait for them until a partition ends.
+    fn is_state_gone(&self, sources: &Sources, replica: &Observation<'_>) -> bool {
+        let members = replica.epoch.committee();
+        let useless = replica.others().filter(|peer| {
+            self.excluded.contains(peer) || sources.is_unresponsive(*peer, replica.now)
+        });
+        self.excluded.len() >= members.weak_quorum()
+            && useless.count() >= members.quorum() - 1
+            && !self.assembly.is_complete()
+    }
+
     /// Returns the peers that may have the state.
     fn candidates(&mut self, mut peers: Vec<ReplicaId>) -> Vec<ReplicaId> {
         if peers.iter().all(|peer| self.excluded.contains(peer)) {
@@ -228,14 +243,11 @@ impl Synchroniser {
         Ok(())
     }
 
-    /// Fetches the parts that are missing, late or lost. Turns to a later checkpoint if `Q - 1`
-    /// peers lack this state (SY-3).
+    /// Fetches the parts that are missing, late or lost. Turns to a later checkpoint if the peers no
+    /// longer have this state.
     pub(crate) fn continue_transfer(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        // A new target wastes all parts that are on their way. The faulty peers and those that are
-        // behind are too few to cause that, whereas the correct peers alone are enough.
-        let denials = replica.epoch.committee().quorum() - 1;
         let Some(transfer) = &self.transfer else { return };
-        let is_gone = transfer.excluded.len() >= denials && !transfer.assembly.is_complete();
+        let is_gone = transfer.is_state_gone(&self.sources, replica);
         let target = transfer.target.seq();
         let best = replica.states.best().cloned();
         match best.filter(|best| is_gone && best.seq() > target) {
