@@ -36,7 +36,7 @@ pub struct Elect {
     /// Value to publish while this process is the leader
     value: Option<OsString>,
     /// Lease TTL: how long after this process or its host fails another candidate is elected
-    #[arg(long, value_name = "DURATION", default_value = "10s", requires = "value")]
+    #[arg(long, value_name = "DURATION", default_value = "15s", requires = "value")]
     ttl: Span,
     /// Keep printing leader changes; an empty line means that there is no leader
     #[arg(long, conflicts_with = "value")]

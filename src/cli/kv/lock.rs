@@ -43,7 +43,7 @@ pub struct Lock {
     #[arg(long, default_value = "")]
     value: OsString,
     /// Lease TTL: how long after this process or its host fails the lock is released
-    #[arg(long, value_name = "DURATION", default_value = "10s")]
+    #[arg(long, value_name = "DURATION", default_value = "15s")]
     ttl: Span,
     /// The command and its arguments
     #[arg(required = true, last = true)]

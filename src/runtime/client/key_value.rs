@@ -310,7 +310,7 @@ impl KeyValueClient {
     /// use std::time::Duration;
     ///
     /// async fn lead(client: &KeyValueClient) -> Result<(), Error> {
-    ///     let lock = client.lock("leader", "host-1", Duration::from_secs(10)).await?;
+    ///     let lock = client.lock("leader", "host-1", Duration::from_secs(15)).await?;
     ///     tokio::select! {
     ///         () = lock.lost() => println!("another host may lead now"),
     ///         () = work(lock.token()) => lock.unlock().await?,
