@@ -4,14 +4,11 @@
 //! behind at a checkpoint, and sign no later checkpoint. Once their client has filled the window,
 //! all writes wait for the victim, which in turn waits for a fetch that they never answer.
 
+use crate::hostile_scene::{Attack, HONEST_CLIENT, LATENCY, Scene, logged_decision};
 use quorate_core::types::{Instant, ReplicaId, Seq, Span};
 use quorate_message::{Fetch, Marker, Parameters, PeerMessage};
-use quorate_replica::{Record, ReplicaSettings};
-use std::collections::BTreeSet;
-use std::mem::take;
-use world::{Cluster, Flight, R0, R1, R2, R3, Signatures, World};
-
-const LATENCY: Span = Span::milliseconds(1);
+use quorate_replica::ReplicaSettings;
+use world::{Flight, R0, R1, R2, R3, World};
 
 /// The three phases of a batch.
 const BATCH_TIME: Span = Span::milliseconds(3);
@@ -21,18 +18,7 @@ const REPEAT_INTERVAL: Span = Span::milliseconds(300);
 
 const LONGEST_WAIT: Span = Span::seconds(2);
 
-const HOSTILE_CLIENT: u32 = 0;
-const HONEST_CLIENT: u32 = 1;
-
-struct Scene {
-    world: World,
-    hostile: Vec<ReplicaId>,
-    /// The number of each client's latest request.
-    numbers: [u64; 2],
-    attack: Option<Attack>,
-}
-
-struct Attack {
+struct HeldFetches {
     victim: ReplicaId,
     /// The last checkpoint that the hostile replicas sign.
     checkpoint: Seq,
@@ -43,7 +29,7 @@ struct Attack {
     held: Vec<(ReplicaId, Instant)>,
 }
 
-impl Attack {
+impl HeldFetches {
     /// Changes a message of a hostile replica, and returns whether it is sent.
     fn lets_out(&self, flight: &mut Flight) -> bool {
         match &mut flight.message {
@@ -59,107 +45,43 @@ impl Attack {
     }
 }
 
-impl Scene {
-    fn new(size: u16) -> Scene {
-        let signatures = Signatures::Modelled { forgeable: Vec::new() };
-        let cluster = Cluster::with_signatures(size, 2, Parameters::default(), signatures);
-        let mut world = World::of(cluster, ReplicaSettings::default());
-
-        // Real replicas do not send their statuses at the same moment.
-        for id in world.ids() {
-            world.restart(id);
-            world.pass(Span::milliseconds(42));
+impl Attack for HeldFetches {
+    fn lets_pass(&mut self, flight: &mut Flight, world: &mut World, hostile: &[ReplicaId]) -> bool {
+        let is_fetch =
+            matches!(flight.message, PeerMessage::Fetch(Fetch::Decided(_) | Fetch::Part(..)));
+        if is_fetch && flight.from == self.victim && hostile.contains(&flight.to) {
+            self.held.push((flight.to, world.now));
+            return false;
         }
-        world.hold(|_| true);
-        let hostile = world.ids().take(world.epoch.committee().faults()).collect();
-        Scene { world, hostile, numbers: [0; 2], attack: None }
+        !hostile.contains(&flight.from) || self.lets_out(flight)
     }
 
-    fn pass(&mut self, span: Span) {
-        let end = self.world.now.plus(span);
-        while self.world.now < end {
-            self.world.deliver_all();
-            let on_the_way = take(&mut self.world.held);
-            self.world.pass(LATENCY);
-            for flight in on_the_way {
-                self.deliver(flight);
-            }
-            self.hold_fetches();
-            self.world.history.clear();
-        }
-    }
-
-    fn deliver(&mut self, mut flight: Flight) {
-        if let Some(attack) = &mut self.attack {
-            let is_fetch =
-                matches!(flight.message, PeerMessage::Fetch(Fetch::Decided(_) | Fetch::Part(..)));
-            if is_fetch && flight.from == attack.victim && self.hostile.contains(&flight.to) {
-                return attack.held.push((flight.to, self.world.now));
-            }
-            if self.hostile.contains(&flight.from) && !attack.lets_out(&mut flight) {
-                return;
-            }
-        }
-        self.world.arrive(flight);
-    }
-
-    fn hold_fetches(&mut self) {
-        let Some(attack) = &mut self.attack else { return };
-        let world = &mut self.world;
+    fn act(&mut self, world: &mut World, hostile: &[ReplicaId]) {
         let now = world.now;
-        if now.since(attack.repeated_at) > REPEAT_INTERVAL {
-            attack.repeated_at = now;
-            for from in &self.hostile {
-                world.inject(*from, attack.victim, attack.old_decision.clone());
+        if now.since(self.repeated_at) > REPEAT_INTERVAL {
+            self.repeated_at = now;
+            for from in hostile {
+                world.inject(*from, self.victim, self.old_decision.clone());
             }
         }
 
         // Just before the longest extension ends, a marker passes the victim on to the next hostile
         // replica. The last one sends it into a state transfer, where it can be held again.
         let longest = ReplicaSettings::default().max_extension(&world.epoch);
-        for (from, _) in attack.held.extract_if(.., |(_, asked)| now.since(*asked) > longest) {
-            let answer = if Some(&from) == self.hostile.last() {
+        for (from, _) in self.held.extract_if(.., |(_, asked)| now.since(*asked) > longest) {
+            let answer = if Some(&from) == hostile.last() {
                 let mut certificates = world.running().filter_map(|peer| peer.stable_certificate());
-                let signed = certificates.find(|stable| stable.seq() == attack.checkpoint);
+                let signed = certificates.find(|stable| stable.seq() == self.checkpoint);
                 PeerMessage::Stable(signed.expect("the window is full").clone().into_inner())
             } else {
                 PeerMessage::Marker(Marker { status: now, ..Marker::default() })
             };
-            world.inject(from, attack.victim, answer);
+            world.inject(from, self.victim, answer);
         }
     }
+}
 
-    /// Sends a client's next put to all replicas, and returns its number.
-    fn put(&mut self, client: u32) -> u64 {
-        let number = &mut self.numbers[client as usize];
-        *number += 1;
-        self.world.submit_to_all(&self.world.write(client, *number));
-        *number
-    }
-
-    fn order_up_to(&mut self, last: Seq, pause: Span) {
-        let began = self.world.now;
-        while self.world.replica(0).executed() < last {
-            assert!(self.world.now.since(began) < Span::seconds(60), "{last:?} is not reached");
-            self.put(HOSTILE_CLIENT);
-            self.pass(pause);
-        }
-    }
-
-    fn time_of_honest_put(&mut self) -> Span {
-        let began = self.world.now;
-        let number = self.put(HONEST_CLIENT);
-        let mut repliers = BTreeSet::new();
-        while repliers.len() <= self.hostile.len() {
-            assert!(self.world.now.since(began) < Span::seconds(100), "the put has no end");
-            self.world.to_clients.clear();
-            self.pass(LATENCY);
-            let replies = self.world.replies(HONEST_CLIENT, number).into_iter();
-            repliers.extend(replies.map(|(by, _)| by).filter(|by| !self.hostile.contains(by)));
-        }
-        self.world.now.since(began)
-    }
-
+impl Scene<HeldFetches> {
     /// Attacks at the next checkpoint, and returns how long an honest put then waits.
     fn stall(&mut self, victim: ReplicaId) -> Span {
         while self.world.primary(self.world.replica(0).view().0) != 0 {
@@ -174,15 +96,10 @@ impl Scene {
         let checkpoint = Seq(soon.0.next_multiple_of(checkpoint_interval));
         self.order_up_to(Seq(checkpoint.0 - 2), BATCH_TIME.times(2));
 
-        let old_decision = self.world.node(R0).disk.log.iter().find_map(|record| match record {
-            Record::Decided(certificate, _) => {
-                Some(PeerMessage::Decided(certificate.clone(), None))
-            }
-            _ => None,
-        });
+        let old_decision = logged_decision(&self.world, R0, |_| true);
         let began = self.world.now;
         let window_end = checkpoint.plus(window);
-        self.attack = Some(Attack {
+        self.attack = Some(HeldFetches {
             victim,
             checkpoint,
             window_end,
@@ -196,7 +113,9 @@ impl Scene {
         }
 
         self.order_up_to(window_end, BATCH_TIME);
-        let wait = self.time_of_honest_put();
+        let sent = self.world.now;
+        let number = self.put(HONEST_CLIENT);
+        let wait = self.await_honest_put(number).since(sent);
         self.attack = None;
         self.pass(Span::seconds(1));
         wait
@@ -204,7 +123,7 @@ impl Scene {
 }
 
 fn assert_short_stalls(size: u16, victims: &[ReplicaId]) {
-    let mut scene = Scene::new(size);
+    let mut scene = Scene::new(size, Parameters::default(), ReplicaSettings::default());
     for victim in victims {
         let wait = scene.stall(*victim);
         println!("with {victim:?} of {size} as the victim, the put has waited for {wait}");

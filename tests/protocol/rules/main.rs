@@ -8,6 +8,7 @@
 // Shared items are public in this test binary, and nowhere else.
 #![allow(unreachable_pub)]
 
+mod added_delays;
 mod agreed_time;
 mod agreed_timers;
 mod bad_release;
@@ -22,6 +23,7 @@ mod full_queues;
 mod governance;
 mod heavy_batches;
 mod held_fetches;
+mod hostile_scene;
 mod identity;
 mod interruptions;
 mod later_versions;

@@ -1,0 +1,260 @@
+//! Measures how long a put waits if hostile primaries add up delays that are each bounded.
+//!
+//! The first `f` replicas are hostile, and each takes these steps when it is the primary:
+//!
+//! 1. It ignores the put until just before its deadline.
+//! 2. It leaves one correct replica, the victim, behind at a checkpoint, and fills the window. The
+//!    hostile replicas sign no later checkpoint, so the backups now wait for the victim.
+//! 3. The hostile replicas hold the victim's fetches of decisions, and then of the state (TR-3).
+//! 4. The primary shows the victim the decision of a batch that it has withheld. The victim waits
+//!    for the primary's copy, and then asks the hostile replicas, which hold that fetch, too.
+//! 5. The last hostile primary signs a later checkpoint after all. The view then changes while only
+//!    the victim has the certificates below that checkpoint, so the new primary waits (TR-6).
+//!
+//! No rule prevents this attack. To see the times, run:
+//!
+//! ```text
+//! cargo test -p quorate-protocol-tests --test rules added_delays -- --ignored --nocapture
+//! ```
+
+use crate::hostile_scene::{
+    Attack, HONEST_CLIENT, HOSTILE_CLIENT, LATENCY, Scene, logged_decision,
+};
+use quorate_core::types::{Instant, ReplicaId, Seq, Span};
+use quorate_message::{Fetch, Marker, Parameters, PeerMessage};
+use quorate_replica::{Input, ReplicaSettings};
+use world::{Flight, World, put};
+
+/// The backups give a primary four seconds for a put, and the window must be full by then.
+const JUST_IN_TIME: Span = Span::milliseconds(3_980);
+
+/// Filling the default window takes this long at 2,000 batches a second. The victim's delays begin
+/// meanwhile, so a faster primary gains a little: with 128 ms and a `pipeline` of 16, each hostile
+/// primary adds another 0.2 s.
+const FILLING_TIME: Span = Span::milliseconds(256);
+
+/// A batch of this size is too large to travel with its commit certificate.
+const LARGE_BYTES: usize = 5_000;
+
+/// The view must change before the victim asks a correct peer for the withheld batch.
+const ALMOST_FETCH_TIMEOUT: Span = Span::milliseconds(490);
+
+const TRICKLE_INTERVAL: Span = Span::milliseconds(100);
+
+#[derive(PartialEq)]
+enum Phase {
+    IgnoringPut,
+    HoldingVictim,
+    Silent,
+}
+
+/// The attack of one hostile primary.
+struct Term {
+    phase: Phase,
+    primary: ReplicaId,
+    victim: ReplicaId,
+    /// The victim is left behind just before this checkpoint.
+    checkpoint: Seq,
+    /// The batch of step 4, without which the victim cannot sign the next checkpoint.
+    withheld: Seq,
+    /// The checkpoint of step 5.
+    late_checkpoint: Seq,
+    window_end: Seq,
+    /// These follow the withheld proposal, so they would end the wait for the primary's copy.
+    later_proposals: Vec<Flight>,
+    opens_window_at: Option<Instant>,
+}
+
+impl Term {
+    fn new(world: &World, primary: ReplicaId, victim: ReplicaId) -> Term {
+        let Parameters { checkpoint_interval, window, .. } = world.epoch.parameters;
+        let soon = world.replica(primary.0).executed().plus(3);
+        let checkpoint = Seq(soon.0.next_multiple_of(checkpoint_interval));
+        Term {
+            phase: Phase::IgnoringPut,
+            primary,
+            victim,
+            checkpoint,
+            withheld: checkpoint.plus(checkpoint_interval - 1),
+            late_checkpoint: checkpoint.plus(2 * checkpoint_interval),
+            window_end: checkpoint.plus(window),
+            later_proposals: Vec::new(),
+            opens_window_at: None,
+        }
+    }
+
+    /// Changes a message from a hostile replica to a correct one, and returns whether it is sent.
+    fn lets_out(&mut self, flight: &mut Flight) -> bool {
+        let is_for_victim = flight.to == self.victim;
+        match &mut flight.message {
+            PeerMessage::Checkpoint(vote) => vote.body.seq <= self.checkpoint,
+            PeerMessage::Stable(_) | PeerMessage::Complaint(_) | PeerMessage::ViewChange(_) => {
+                false
+            }
+            PeerMessage::Status(status) if is_for_victim => {
+                // The victim asks the peers first that claim to have all decisions.
+                status.executed = self.window_end;
+                status.stable = Seq::GENESIS;
+                true
+            }
+            PeerMessage::Status(_) => true,
+            PeerMessage::Propose(proposal, _) if is_for_victim => {
+                let seq = proposal.body.seq;
+                if self.withheld < seq && seq < self.late_checkpoint {
+                    self.later_proposals.push(flight.clone());
+                }
+                self.checkpoint < seq && seq < self.withheld
+            }
+            _ => !is_for_victim && self.phase != Phase::Silent,
+        }
+    }
+
+    /// Begins the next delay at the moment when the victim turns to a correct peer.
+    fn on_escape(&self, fetch: &Fetch, world: &mut World, hostile: &[ReplicaId]) {
+        match fetch {
+            Fetch::Decided(seq) if *seq <= self.checkpoint => self.close_fetches(world, hostile),
+            Fetch::Part(..) => {
+                self.close_fetches(world, hostile);
+
+                // The primary's ordinary code has deleted the certificate, so we copy it from a backup.
+                let backup = ReplicaId(hostile.len() as u16);
+                let decision = logged_decision(world, backup, |seq| seq == self.withheld);
+                world.inject(self.primary, self.victim, decision.expect("the window is full"));
+            }
+            _ => {}
+        }
+    }
+
+    /// The victim prefers peers with few open fetches, so markers declare the held ones lost.
+    fn close_fetches(&self, world: &mut World, hostile: &[ReplicaId]) {
+        let marker = Marker { status: world.now, ..Marker::default() };
+        for from in hostile {
+            world.inject(*from, self.victim, PeerMessage::Marker(marker));
+        }
+    }
+
+    fn open_window(&mut self, world: &mut World) {
+        let digest = world.node(self.primary).state_at(self.late_checkpoint.0).digest();
+        let vote = world.checkpoint(self.primary, self.late_checkpoint.0, digest);
+        for to in world.ids().filter(|to| ![self.primary, self.victim].contains(to)) {
+            world.inject(self.primary, to, PeerMessage::Checkpoint(vote.clone()));
+        }
+        self.phase = Phase::Silent;
+    }
+}
+
+impl Attack for Term {
+    fn lets_pass(&mut self, flight: &mut Flight, world: &mut World, hostile: &[ReplicaId]) -> bool {
+        let is_for_hostile = hostile.contains(&flight.to);
+        match &flight.message {
+            PeerMessage::Offer(_) | PeerMessage::Relay(_) if is_for_hostile => false,
+            _ if self.phase == Phase::IgnoringPut => true,
+            PeerMessage::Fetch(fetch) if flight.from == self.victim => {
+                if matches!(fetch, Fetch::Batch(_)) {
+                    self.later_proposals.drain(..).for_each(|proposal| world.arrive(proposal));
+                    if flight.to == self.primary && hostile.last() == Some(&self.primary) {
+                        self.opens_window_at.get_or_insert(world.now.plus(ALMOST_FETCH_TIMEOUT));
+                    }
+                }
+                if !is_for_hostile && self.phase == Phase::HoldingVictim {
+                    self.on_escape(fetch, world, hostile);
+                }
+                !is_for_hostile
+            }
+            _ => is_for_hostile || !hostile.contains(&flight.from) || self.lets_out(flight),
+        }
+    }
+
+    fn act(&mut self, world: &mut World, hostile: &[ReplicaId]) {
+        if self.phase != Phase::HoldingVictim {
+            return;
+        }
+        if self.opens_window_at.is_some_and(|time| time <= world.now) {
+            return self.open_window(world);
+        }
+
+        // The victim waits longer for a peer from which pieces of a large message arrive.
+        let is_piece_due = world.now.0 % TRICKLE_INTERVAL.0 < LATENCY.0;
+        if is_piece_due {
+            for from in hostile {
+                world.input(self.victim, Input::Sending(*from));
+            }
+        }
+    }
+}
+
+impl Scene<Term> {
+    /// Takes steps 1 and 2. The other steps are reactions to the victim's fetches.
+    fn begin_term(&mut self, primary: ReplicaId, victim: ReplicaId) {
+        let deadline = self.world.now.plus(JUST_IN_TIME);
+        let term = Term::new(&self.world, primary, victim);
+        let Term { checkpoint, withheld, window_end, .. } = term;
+        self.attack = Some(term);
+        self.pass(JUST_IN_TIME.halved());
+        let last_shared = Seq(checkpoint.0 - 2);
+        self.order_up_to(last_shared, LATENCY.times(5));
+        self.pass(deadline.since(self.world.now.plus(FILLING_TIME)));
+
+        self.attack.as_mut().expect("the term has begun").phase = Phase::HoldingVictim;
+        let pause = Span(FILLING_TIME.0 / self.world.epoch.parameters.window);
+        let mut next_put = self.world.now;
+        for seq in last_shared.next().0..=window_end.0 {
+            let bytes = if Seq(seq) == withheld { LARGE_BYTES } else { 1 };
+            let operation = put("hostile", &"x".repeat(bytes));
+            let number = self.next_number(HOSTILE_CLIENT);
+            let request = self.world.request(HOSTILE_CLIENT, number, number - 1, &[&operation]);
+            self.world.submit(&request, primary);
+            next_put = next_put.plus(pause);
+            self.pass(next_put.since(self.world.now));
+        }
+    }
+}
+
+/// Returns how long a put waits once the backups have it. A client asks them after half a second.
+fn wait_under_attack(size: u16, parameters: Parameters) -> Span {
+    // With these settings, a primary proposes each of the hostile puts in a batch of its own.
+    let settings = ReplicaSettings {
+        eager_batches: 8,
+        batching_delay: Span::ZERO,
+        ..ReplicaSettings::default()
+    };
+    let mut scene = Scene::new(size, parameters, settings);
+    scene.order_up_to(Seq(1), Span::milliseconds(500));
+
+    let sent = scene.world.now;
+    let number = scene.next_number(HONEST_CLIENT);
+    for to in scene.world.ids().skip(scene.hostile.len()) {
+        scene.world.submit(&scene.world.write(HONEST_CLIENT, number), to);
+    }
+    for primary in scene.hostile.clone() {
+        // A victim remembers who has wasted its time (TR-5), so each primary takes another one.
+        let victim = ReplicaId(size - 1 - primary.0);
+        while scene.world.primary(scene.world.replica(victim.0).view().0) != primary.0 {
+            assert!(scene.world.now.since(sent) < Span::seconds(30), "{primary:?} gets no turn");
+            scene.pass(LATENCY);
+        }
+        scene.begin_term(primary, victim);
+    }
+    let wait = scene.await_honest_put(number).since(sent);
+    println!("with {size} replicas, the put has waited for {wait}");
+    wait
+}
+
+/// TR-3, TR-6
+#[test]
+#[ignore = "slow without optimization"]
+fn one_party_of_four_delays_a_put_by_at_most_ten_seconds() {
+    let wait = wait_under_attack(4, Parameters::default());
+    assert!(wait <= Span::milliseconds(9_500));
+    assert!(wait > Span::milliseconds(8_300), "a step of the attack has lost its effect");
+}
+
+/// TR-3, TR-6: a quarter of the default window saves CPU time, and is still large enough for step 5.
+#[test]
+#[ignore = "slow without optimization"]
+fn two_parties_of_seven_delay_a_put_by_at_most_twenty_seconds() {
+    let parameters = Parameters { checkpoint_interval: 32, window: 128, ..Parameters::default() };
+    let wait = wait_under_attack(7, parameters);
+    assert!(wait <= Span::milliseconds(19_500));
+    assert!(wait > Span::milliseconds(18_900), "a step of the attack has lost its effect");
+}
