@@ -20,6 +20,7 @@ const HOSTILE: u16 = 3;
 /// The correct replica at which the terms are measured.
 const WITNESS: u16 = 2;
 
+// These fixed attacks must stay below the published figures, which allow for better ones.
 const LONGEST_WAIT: Duration = Duration::from_secs(7);
 const LEASE: Duration = Duration::from_secs(10);
 const ABANDONED_LEASE_ENDS: Duration = Duration::from_secs(20);
