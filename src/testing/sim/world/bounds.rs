@@ -95,7 +95,8 @@ impl World {
         self.check_timeouts();
         self.renew_lease();
 
-        // The schedules of a search are too short for a round of terms, and fill windows themselves.
+        // The schedules of a search end before a round of terms does, or an abandoned lease must.
+        // And a slow transfer fails them only if the search can make a client wait for it.
         if self.plan.players.is_empty() {
             self.check_terms();
             self.check_transfers();
