@@ -5,7 +5,7 @@ use crate::{Failure, audit, cluster, help, kv, serve, tools};
 use clap::error::ErrorKind;
 use clap::{Args, Command, FromArgMatches, Subcommand};
 use quorate_kv::{KeyValue, KvOperation};
-use quorate_session::statement::Encoding;
+use quorate_receipt::Encoding;
 use quorate_state::RawService;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -12,7 +12,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::ReplicaId;
 use quorate_message::Verifier;
 use quorate_node::internal::{DismissError, Dismissal, ReplicaConfig};
-use quorate_session::statement::verify_evidence;
+use quorate_receipt::verify_evidence;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

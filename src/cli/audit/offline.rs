@@ -11,7 +11,7 @@ use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::panic_guard::catch_panic;
 use quorate_ledger::{FileError, LedgerAudit};
 use quorate_message::VerifiedGenesis;
-use quorate_session::statement::{Report, VerifyError};
+use quorate_receipt::{Report, VerifyError};
 use quorate_state::RawService;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, Seq};
 use quorate_core::wire::Blob;
-use quorate_session::statement::{CallOptions, ExpectationOptions};
+use quorate_receipt::{CallOptions, ExpectationOptions};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;

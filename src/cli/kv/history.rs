@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_admin::items::{change_header, history_line};
 use quorate_client::{Denial, Error, KeyValueClient, KvRefusal};
 use quorate_kv::{HistoryLine, HistoryPage, HistoryQuery, KvOperation, KvOutcome};
-use quorate_session::statement::Describe;
+use quorate_receipt::Describe;
 use serde::Serialize;
 use std::fmt;
 use std::path::{Path, PathBuf};

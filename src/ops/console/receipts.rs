@@ -16,8 +16,8 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::name::Name;
 use quorate_core::wire::Blob;
 use quorate_message::Verifier;
-use quorate_session::receipt::ReceiptFormatError;
-use quorate_session::statement::{self, Expectation, ExpectationOptions, Report, VerifyError};
+use quorate_receipt::ReceiptFormatError;
+use quorate_receipt::{Expectation, ExpectationOptions, Report, VerifyError};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -165,7 +165,7 @@ fn verify(
     file: &[u8],
     expected: &Expectation,
 ) -> Result<Verification, VerifyError> {
-    match statement::verify_evidence(verifier, file) {
+    match quorate_receipt::verify_evidence(verifier, file) {
         Err(VerifyError::NotEvidence) => {}
         result => {
             let is_unexpected = *expected != Expectation::Success;
@@ -173,7 +173,7 @@ fn verify(
             return Ok(Verification::of_genuine(FileKind::Evidence, &result?.report(), problem));
         }
     }
-    let statement = statement::verify(verifier, file)?;
+    let statement = quorate_receipt::verify(verifier, file)?;
     let problem = statement.require(expected).err().map(|error| error.to_string());
     Ok(Verification::of_genuine(FileKind::Receipt, &statement.report_meeting(expected), problem))
 }

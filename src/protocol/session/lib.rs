@@ -54,12 +54,12 @@
 //!
 //! # Receipts
 //!
-//! A [`Receipt`] proves to others that an operation was executed (CL-11). After
+//! A [receipt](quorate_receipt::Receipt) proves that an operation was executed (CL-11). After
 //! [`Session::submit_with_receipts`] the session asks all replicas to sign the outcome, until
 //! it has `Q` signatures for each operation. Replicas can sign only results that they still
 //! store, so the session does not acknowledge the bundle before that. It gives the receipts up
 //! if the caller abandons the bundle, at the deadline, or if the bundle's own results leave no
-//! room for the rest of it. The operations stay executed. [`statement`] verifies saved files.
+//! room for the rest of it. The operations stay executed. `quorate-receipt` verifies them.
 //!
 //! # Epochs
 //!
@@ -92,19 +92,16 @@ mod arrivals;
 mod birth;
 mod confirmation;
 mod delivery;
-pub mod epoch_proofs;
 mod epochs;
 pub mod lease;
 pub mod mirror;
 pub mod outcome;
 mod output;
 mod reads;
-pub mod receipt;
 mod receipt_collection;
 pub mod requests;
 mod session;
 mod settings;
-pub mod statement;
 mod tally;
 mod views;
 mod watches;
@@ -119,7 +116,6 @@ pub use outcome::{
 };
 pub use output::MAX_OUTGOING;
 pub use reads::{MAX_READS, Query};
-pub use receipt::Receipt;
 pub use requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
 pub use session::{MAX_OUTCOMES, Session, Setup};
 pub use settings::ClientSettings;

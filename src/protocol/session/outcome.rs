@@ -1,9 +1,9 @@
 //! Outcomes of requests and reads, as a session reports them.
 
-use super::receipt::Receipt;
 use quorate_core::types::{ReplicaId, RequestNumber, Seq};
 use quorate_core::wire::Blob;
 use quorate_kv::KvResult;
+use quorate_receipt::Receipt;
 use quorate_state::Refusal;
 
 /// Identifies a bundle or a read. Its outcomes are reported with it.

@@ -9,7 +9,6 @@
 use super::epochs::Epochs;
 use super::outcome::{Done, ReceiptFailure, Recipient, Ticket, TicketOutcome};
 use super::output::Output;
-use super::receipt;
 use super::settings::ClientSettings;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{
@@ -20,6 +19,7 @@ use quorate_message::{
     ClientMessage, EpochProof, ReceiptBody, ReceiptCertificate, Reject, Request, Signed, Verified,
     VerifiedGenesis,
 };
+use quorate_receipt::Receipt;
 use std::collections::BTreeMap;
 
 /// A bundle whose operations were all executed, and which needs receipts.
@@ -315,13 +315,13 @@ impl Pending {
         genesis: &VerifiedGenesis,
         committee: Committee,
         epoch_proofs: List<EpochProof>,
-    ) -> Vec<receipt::Receipt> {
+    ) -> Vec<Receipt> {
         let ExecutedBundle { request, done, .. } = &self.bundle;
         let receipt = |(expected, done): (&Expected, &Done)| {
             let matching = expected.matching();
             let first = matching.first().expect("a quorum is not empty").body;
             let certificate = ReceiptCertificate::new(committee, &first, matching);
-            receipt::Receipt {
+            Receipt {
                 cluster: genesis.cluster(),
                 genesis_details: genesis.details(),
                 request: request.clone(),

@@ -88,7 +88,7 @@ impl Failure {
             KvRefusal::NoLease { .. } => Kind::LeaseLost,
             _ => Kind::Refused,
         };
-        let reason = quorate_session::statement::name_of_refusal(refusal).into();
+        let reason = quorate_receipt::name_of_refusal(refusal).into();
         Failure { reason, ..Failure::new(kind, refusal) }
     }
 }

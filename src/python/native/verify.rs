@@ -4,7 +4,7 @@ use crate::failure::{Failure, Kind};
 use crate::operation::invalid;
 use pyo3::prelude::*;
 use quorate_client::verify::{Expectation, ReceiptVerifier, VerifyError};
-use quorate_session::statement::{CallOptions, ExpectationOptions};
+use quorate_receipt::{CallOptions, ExpectationOptions};
 use std::path::PathBuf;
 
 /// The options of `quorate receipt verify`.

@@ -3,7 +3,8 @@
 use super::error::Error;
 use quorate_core::types::Instant;
 use quorate_core::wire::Blob;
-use quorate_session::{Done, Query, ReadResponse, Receipt, ReceiptFailure, ReplicaResponses};
+use quorate_receipt::Receipt;
+use quorate_session::{Done, Query, ReadResponse, ReceiptFailure, ReplicaResponses};
 use tokio::sync::oneshot;
 
 /// Sends the result to a waiting caller. Sending fails only if the caller no longer waits.

@@ -12,9 +12,10 @@ use quorate_core::wire::{self, Blob};
 use quorate_message::batch::Lane;
 use quorate_message::{ActiveEpoch, Command as ClusterCommand, CommandRefusal, CommandResult};
 use quorate_net::PeerConnections;
+use quorate_receipt::Receipt;
 use quorate_session::{
-    Done, Query, ReadResponse, ReadSource, Receipt, ReceiptFailure, ReplicaResponses,
-    WatchProgress, WrongAnswers,
+    Done, Query, ReadResponse, ReadSource, ReceiptFailure, ReplicaResponses, WatchProgress,
+    WrongAnswers,
 };
 use quorate_state::RawService;
 use quorate_state::clients::{self, ClientRecord};

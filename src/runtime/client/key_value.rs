@@ -9,8 +9,8 @@ use quorate_kv::{
     Action, Block, Compare, Item, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId,
     LeaseOperation, Put, Range,
 };
+use quorate_receipt::Receipt;
 use quorate_session::outcome::{Done, ReadResponse, ReadSource, ReceiptFailure, ReplicaResponses};
-use quorate_session::receipt::Receipt;
 use quorate_state::KeyRange;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -579,7 +579,7 @@ impl Txn<'_> {
 
     /// Executes the transaction, and requests a receipt that others can verify offline.
     ///
-    /// `quorate receipt verify` and the crate `quorate-session` verify a saved receipt.
+    /// `quorate receipt verify` and [`verify`](crate::verify) check a saved receipt.
     ///
     /// ```no_run
     /// use quorate_client::{Action, KeyValueClient};

@@ -129,7 +129,8 @@ pub use quorate_kv::{
 };
 #[cfg(feature = "ledger")]
 pub use quorate_ledger::{ExecutedOperation, FileError, ReplayError};
-pub use quorate_session::{Done, ReadFailure, ReadSource, Receipt, ReceiptFailure, SubmitError};
+pub use quorate_receipt::Receipt;
+pub use quorate_session::{Done, ReadFailure, ReadSource, ReceiptFailure, SubmitError};
 pub use quorate_state::{Denial, KeyRange, KeyWrite, Policy, Protection, Refusal, StepCause};
 pub use request_watch::RequestWatch;
 pub use typed::{CallError, TypedClient};

@@ -18,7 +18,7 @@ use quorate_net::trace::TraceReport;
 use quorate_net::{
     Connection, ConnectionLimits, ConnectionRefusal, ConnectionState, DialError, Endpoint,
 };
-use quorate_session::epoch_proofs::verifier_after;
+use quorate_receipt::verifier_after;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};

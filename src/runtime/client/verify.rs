@@ -28,8 +28,8 @@ use std::sync::Arc;
 pub use quorate_core::crypto::{ClusterId, ClusterIdError, PublicKey};
 pub use quorate_core::name::Name;
 pub use quorate_core::types::{ClientId, Epoch, ReplicaId};
-pub use quorate_session::receipt::ProvedOperation;
-pub use quorate_session::statement::{
+pub use quorate_receipt::ProvedOperation;
+pub use quorate_receipt::{
     Expectation, ExpectedCall, NoTxnError, ProvedCall, ProvedHistory, ProvedTxn, UnexpectedError,
     VerifyError,
 };
@@ -65,7 +65,7 @@ impl ReceiptVerifier {
         file: &[u8],
         expected: &Expectation,
     ) -> Result<ProvedOperation, VerifyError> {
-        let statement = quorate_session::statement::verify(&self.0, file)?;
+        let statement = quorate_receipt::verify(&self.0, file)?;
         statement.require(expected)?;
         Ok(statement)
     }

@@ -213,7 +213,7 @@ async fn all_replicas_are_replaced_while_clients_write() {
     for genesis in [file.genesis().checked().expect("valid"), file.verified().expect("valid")] {
         let verifier = quorate_message::Verifier::new(genesis, quorate_core::crypto::Ed25519);
         for receipt in [&early_receipt, &late_receipt] {
-            quorate_session::receipt::verify(&verifier, receipt).expect("valid for each file");
+            quorate_receipt::authenticate(&verifier, receipt).expect("valid for each file");
         }
     }
     let removed = cluster.node_builder(0).start().await;

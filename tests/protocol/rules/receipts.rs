@@ -9,7 +9,7 @@ use quorate_message::{
 };
 use quorate_replica::ReplicaSettings;
 use quorate_session as client;
-use quorate_session::{Recipient, Session, Setup, TicketOutcome, receipt};
+use quorate_session::{Recipient, Session, Setup, TicketOutcome};
 use quorate_state::Refusal;
 use std::sync::Arc;
 use world::solo::{Behind, Out, SESSION, Solo, put};
@@ -202,8 +202,10 @@ fn receipts_prove_execution_to_others() {
     let mut last = Seq::GENESIS;
     for (round, receipts) in saved.iter().enumerate() {
         for (receipt, value) in receipts.iter().zip(["1", "2"]) {
-            let read = client::Receipt::from_bytes(&receipt.to_bytes()).expect("a valid encoding");
-            let proven = receipt::verify(&world.verifier, &read).expect("a valid receipt");
+            let read = quorate_receipt::Receipt::from_bytes(&receipt.to_bytes())
+                .expect("a valid encoding");
+            let proven =
+                quorate_receipt::authenticate(&world.verifier, &read).expect("a valid receipt");
             assert_eq!(&*proven.operation, put(&format!("key {round}"), value));
             assert!(proven.seq >= last);
             last = proven.seq;

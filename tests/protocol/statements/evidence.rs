@@ -7,7 +7,6 @@ use quorate_message::{
     Body, Checkpoint, Commit, Evidence, NewView, PrePrepare, Prepare, SavedEvidence, Signed,
     ViewChange,
 };
-use quorate_session::statement;
 
 const BY: ReplicaId = ReplicaId(1);
 const VIEW: View = View(5);
@@ -37,8 +36,9 @@ fn check<T: Body>(
         epoch_proofs: cluster.epoch_proofs.clone(),
         evidence: evidence(first, second),
     };
-    let verify =
-        |file: &[u8]| Some(statement::verify_evidence(&cluster.verifier, file).ok()?.report());
+    let verify = |file: &[u8]| {
+        Some(quorate_receipt::verify_evidence(&cluster.verifier, file).ok()?.report())
+    };
     judge_all_changes(&file.to_bytes(), verify, |report| assert_eq!(proven_text(report), expected));
 }
 

@@ -13,8 +13,8 @@ use quorate_kv::{
 use quorate_message::{
     Command, CommandRefusal, CommandResult, ProposalStanding, ProposalStatus, Response,
 };
-use quorate_session::receipt::ProvedOperation;
-use quorate_session::statement::{self, Expectation, ExpectationOptions, UnexpectedError};
+use quorate_receipt::ProvedOperation;
+use quorate_receipt::{Expectation, ExpectationOptions, UnexpectedError};
 use quorate_state::{Denial, KeyRange, Policy, Protection, clients};
 
 fn value(key: &str, value: &str) -> Expectation {
@@ -33,7 +33,7 @@ fn content(key: &str, value: Option<Blob>) -> Expectation {
 fn execute_bytes(operation: &[u8]) -> ProvedOperation {
     let mut store = Store::new(Cluster::new());
     let file = store.execute(operation, client_key()).to_bytes();
-    statement::verify(&Cluster::new().verifier, &file).expect("a genuine receipt")
+    quorate_receipt::verify(&Cluster::new().verifier, &file).expect("a genuine receipt")
 }
 
 fn execute(operation: &KvOperation) -> ProvedOperation {

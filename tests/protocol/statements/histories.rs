@@ -13,8 +13,8 @@ use quorate_kv::{
     ChangeCause, ConsentOperation, Edit, HistoryPage, HistoryQuery, KeyValue, KvOperation,
     KvOutcome, KvResult, MAX_SHOWN_VALUE_BYTES, StoreSummary,
 };
-use quorate_session::receipt::ProvedOperation;
-use quorate_session::statement::{self, Expectation};
+use quorate_receipt::Expectation;
+use quorate_receipt::ProvedOperation;
 use quorate_state::{
     Base, ClientRecord, Moment, Owner, Policy, Protection, RawSnapshot, RequestLimits, State,
 };
@@ -283,8 +283,8 @@ fn page_proves_exactly_the_true_claims_that_it_shows() {
 
     // Other tests cover the signatures, so this one puts each page into the same verified receipt.
     let file = Store::new(Cluster::new()).execute(&KvOperation::Revision.to_bytes(), client_key());
-    let mut receipt =
-        statement::verify(&Cluster::new().verifier, &file.to_bytes()).expect("a genuine receipt");
+    let mut receipt = quorate_receipt::verify(&Cluster::new().verifier, &file.to_bytes())
+        .expect("a genuine receipt");
     let mut findings = Vec::new();
     for seed in 0..60 {
         println!("seed {seed}");

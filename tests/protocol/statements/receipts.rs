@@ -17,8 +17,8 @@ use quorate_message::{
     Configuration, Overview, ProposalId, ReceiptCertificate, Request, Response, Signed,
     SignedProposal,
 };
-use quorate_session::Receipt;
-use quorate_session::statement::{self, Report};
+use quorate_receipt::Receipt;
+use quorate_receipt::Report;
 use quorate_state::{
     ClientRecord, ExecutionOutcome, KeyRange, Moment, RequestLimits, RequestRef, Rights, State,
     clients,
@@ -112,7 +112,7 @@ impl Store {
     }
 
     fn verify(&self, file: &[u8]) -> Option<Report> {
-        Some(statement::verify(&self.cluster.verifier, file).ok()?.report())
+        Some(quorate_receipt::verify(&self.cluster.verifier, file).ok()?.report())
     }
 
     /// Executes an operation. No change of its receipt may print anything but these texts.

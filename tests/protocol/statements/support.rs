@@ -10,7 +10,7 @@ use quorate_message::{
     ActiveEpoch, Body, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Genesis,
     Parameters, Signed, Verified, Verifier,
 };
-use quorate_session::statement::Report;
+use quorate_receipt::Report;
 use quorate_state::state::system_key;
 use quorate_state::{KeyRange, Tree};
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use quorate_admin::audit::{ComparisonVerdict, judge};
 use quorate_admin::evidence;
 use quorate_durable::{Access, create_dir_all};
 use quorate_ledger::{LedgerAudit, LedgerComparison, compare};
-use quorate_session::statement::ProvedConflict;
+use quorate_receipt::ProvedConflict;
 use quorate_state::RawService;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -10,7 +10,7 @@ mod verify;
 use crate::Failure;
 use crate::globals::Globals;
 use clap::Subcommand;
-use quorate_session::statement::Encoding;
+use quorate_receipt::Encoding;
 use quorate_state::RawService;
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 use quorate_admin::audit::{Search, Totals, ledger_header};
 use quorate_ledger::LedgerAudit;
-use quorate_session::statement::Encoding;
+use quorate_receipt::Encoding;
 use quorate_state::RawService;
 use std::path::PathBuf;
 use std::sync::Arc;

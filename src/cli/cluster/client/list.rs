@@ -7,7 +7,7 @@ use quorate_admin::governance::clients::{ListedClient, ListedKeys, PartyUsage, u
 use quorate_client::KeyValueClient;
 use quorate_config::AccessGrant;
 use quorate_core::size::Size;
-use quorate_session::statement::Encoding;
+use quorate_receipt::Encoding;
 use serde::Serialize;
 
 #[derive(Serialize)]

@@ -13,7 +13,7 @@ use quorate_config::AccessGrant;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Span};
 use quorate_message::ClientChange;
-use quorate_session::statement::Encoding;
+use quorate_receipt::Encoding;
 use quorate_state::ClientRecord;
 use serde::Serialize;
 

@@ -14,7 +14,7 @@ use quorate_client::verify::{
 };
 use quorate_client::{Client, Error, Receipted, Written};
 use quorate_kv::{Action, KvOperation, KvOutcome, Range};
-use quorate_session::statement::{CallOptions, ExpectationOptions};
+use quorate_receipt::{CallOptions, ExpectationOptions};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;

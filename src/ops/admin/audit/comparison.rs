@@ -6,8 +6,8 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Digest, Seq};
 use quorate_ledger::{BatchStatus, Fork, LedgerAudit, LedgerComparison};
 use quorate_message::{VerifiedGenesis, Verifier};
-use quorate_session::fields;
-use quorate_session::statement::{
+use quorate_receipt::fields;
+use quorate_receipt::{
     Describe, FieldValue, Fields, ProvedConflict, Report, verify_evidence_record,
 };
 use std::ops::RangeInclusive;

@@ -3,7 +3,7 @@
 use quorate_core::panic_guard::Panicked;
 use quorate_core::types::Seq;
 use quorate_ledger::FileError;
-use quorate_session::statement::VerifyError;
+use quorate_receipt::VerifyError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {

@@ -12,7 +12,7 @@ use quorate_kv::{
 };
 use quorate_ledger::ExecutedOperation;
 use quorate_message::{Approvers, ChangeRecord};
-use quorate_session::statement::{Encoding, FieldValue, Fields};
+use quorate_receipt::{Encoding, FieldValue, Fields};
 use quorate_state::{KeyRange, State, StepCause};
 use std::collections::BTreeMap;
 

@@ -13,8 +13,8 @@ use quorate_ledger::{
     BatchStatus, ExecutedBatch, ExecutedOperation, FileError, LedgerAudit, ReplayEvent,
 };
 use quorate_message::Configuration;
-use quorate_session::fields;
-use quorate_session::statement::{Describe, Encoding, Fields, or_else};
+use quorate_receipt::fields;
+use quorate_receipt::{Describe, Encoding, Fields, or_else};
 use quorate_state::{KeyRange, RawSnapshot, StepCause};
 use std::collections::VecDeque;
 

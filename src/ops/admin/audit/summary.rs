@@ -5,8 +5,8 @@ use quorate_core::panic_guard::catch_panic;
 use quorate_core::types::Seq;
 use quorate_ledger::format::LedgerFileKind;
 use quorate_ledger::{BatchStatus, LedgerAudit, ReplayEvent, Stretch};
-use quorate_session::fields;
-use quorate_session::statement::{Describe, FieldValue, Fields, Report, or_else, report_signed};
+use quorate_receipt::fields;
+use quorate_receipt::{Describe, FieldValue, Fields, Report, or_else, report_signed};
 use quorate_state::{RawService, RawSnapshot};
 
 /// What the records so far contained.

@@ -5,7 +5,7 @@ use quorate_core::hex::{hex, unhex};
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire;
 use quorate_message::{Evidence, SavedEvidence, Verifier};
-use quorate_session::statement::{ProvedConflict, VerifyError, verify_evidence_record};
+use quorate_receipt::{ProvedConflict, VerifyError, verify_evidence_record};
 use serde::Serialize;
 use std::collections::BTreeSet;
 

@@ -12,7 +12,7 @@ use quorate_net::status::{
     FloodSender, MAX_REPORTED_FLOODS, MAX_REQUEST_WAIT, NodeStatus, NotReady, PeerStatus,
     ReportedParticipation, highest_credible,
 };
-use quorate_session::epoch_proofs::verifier_after;
+use quorate_receipt::verifier_after;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use super::Writers;
 use quorate_core::hex::hex;
 use quorate_core::types::ClientId;
 use quorate_kv::{Event, HistoryPage, HistoryQuery, Item, LeaseId};
-use quorate_session::statement::{Describe, FieldValue};
+use quorate_receipt::{Describe, FieldValue};
 use serde::Serialize;
 
 #[derive(Default, Serialize)]

@@ -3,13 +3,13 @@
 use super::receipts::{body, verifier};
 use super::watches::{events, page, watching};
 use super::*;
-use crate::receipt::{InvalidReceipt, verify};
 use quorate_core::wire;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::stream::{MAX_CREDIT, Page};
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{ActiveEpoch, Configuration, EpochProof, ReceiptCertificate, Signed};
 use quorate_message::{Checkpoint, CheckpointCertificate, Verified};
+use quorate_receipt::{InvalidReceipt, Receipt, authenticate};
 use quorate_state::state::system_key;
 use quorate_state::{KeyRange, Tree};
 
@@ -127,17 +127,17 @@ fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
     let saved = client.only_receipts().2.expect("three replicas signed").remove(0);
     assert_eq!(saved.epoch_proofs.0, epoch_proofs);
     let read = Receipt::from_bytes(&saved.to_bytes()).expect("a receipt");
-    assert_eq!(verify(&verifier(4), &read).map(|proved| proved.seq), Ok(Seq(9)));
+    assert_eq!(authenticate(&verifier(4), &read).map(|proved| proved.seq), Ok(Seq(9)));
 
     for wrong in [&epoch_proofs[..1], &[]] {
         let mut changed = read.clone();
         changed.epoch_proofs = wrong.to_vec().into();
-        let verdict = verify(&verifier(4), &changed);
+        let verdict = authenticate(&verifier(4), &changed);
         assert_eq!(verdict, Err(InvalidReceipt::Certificate(Reject::BadSignature)));
     }
     let mut changed = read;
     changed.epoch_proofs.0.swap(0, 1);
-    let verdict = verify(&verifier(4), &changed);
+    let verdict = authenticate(&verifier(4), &changed);
     assert_eq!(verdict, Err(InvalidReceipt::EpochProofs(Reject::BadSignature)));
 }
 
@@ -179,7 +179,7 @@ fn receipts_of_two_epochs_do_not_count_together() {
         assert_eq!(client.deliver(by, receipt(&epochs[1], by)), Ok(()));
     }
     let receipts = client.only_receipts().2.expect("three replicas signed in epoch 1");
-    assert!(verify(&verifier(4), &receipts[0]).is_ok());
+    assert!(authenticate(&verifier(4), &receipts[0]).is_ok());
 }
 
 #[test]
@@ -299,11 +299,11 @@ fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
     };
     let last = sign_for(CHECKPOINT);
     let forged = sign_for(CHECKPOINT.next());
-    assert!(verify(&verifier(4), &forged).is_ok());
+    assert!(authenticate(&verifier(4), &forged).is_ok());
     let refusal = InvalidReceipt::Certificate(Reject::ContradictsClusterFile);
-    assert_eq!(verify(&current, &forged), Err(refusal));
+    assert_eq!(authenticate(&current, &forged), Err(refusal));
     for (verifier, has_ended) in [(verifier(4), false), (current, true)] {
-        let statement = crate::statement::verify(&verifier, &last.to_bytes()).expect("valid");
+        let statement = quorate_receipt::verify(&verifier, &last.to_bytes()).expect("valid");
         assert_eq!(statement.report().to_string().contains("ENDED"), has_ended);
     }
 }

@@ -1,12 +1,12 @@
 //! Tests of receipts: how they are collected, and what they prove.
 
-use super::super::receipt::{InvalidReceipt, ProvedOperation, ReceiptFormatError, verify};
 use super::*;
 use proptest::prelude::*;
 use quorate_core::types::{Committee, Epoch, Timestamp};
 use quorate_core::wire;
 use quorate_message as message;
 use quorate_message::{ReceiptCertificate, Signed, Verifier};
+use quorate_receipt::{InvalidReceipt, Receipt, ReceiptFormatError, authenticate};
 
 /// The receipt that a correct replica signs.
 pub(super) fn body(
@@ -155,26 +155,23 @@ fn receipts_prove_executed_operations() {
         let decoded = Receipt::from_bytes(&receipt.to_bytes()).expect("a receipt");
         assert_eq!(decoded, receipt);
         assert_eq!(decoded.operation(), Some(&operation.into()));
-        let proved = ProvedOperation {
-            cluster: genesis(4).cluster(),
-            epoch: quorate_core::types::Epoch::FIRST,
-            epoch_end: None,
-            client: ME,
-            key: client_key().public(),
-            client_name: "client-0".parse().expect("a name"),
-            party: None,
-            session: SESSION,
-            time: Timestamp(9),
-            number: RequestNumber(number),
-            seq: Seq(9),
-            operation: operation.into(),
-            result: result.into(),
-            voters: [0, 1, 3].map(ReplicaId).to_vec(),
-            voter_names: [0_u16, 1, 3]
-                .map(|id| quorate_core::name::Name::numbered("replica", id))
-                .to_vec(),
-        };
-        assert_eq!(verify(&verifier(4), &decoded), Ok(proved));
+        let proved = authenticate(&verifier(4), &decoded).expect("a valid receipt");
+        assert_eq!(proved.cluster, genesis(4).cluster());
+        assert_eq!(proved.epoch, Epoch::FIRST);
+        assert_eq!(proved.epoch_end, None);
+        assert_eq!(proved.client, ME);
+        assert_eq!(proved.key, client_key().public());
+        assert_eq!(proved.client_name.as_str(), "client-0");
+        assert_eq!(proved.party, None);
+        assert_eq!(proved.session, SESSION);
+        assert_eq!(proved.time, Timestamp(9));
+        assert_eq!(proved.number, RequestNumber(number));
+        assert_eq!(proved.seq, Seq(9));
+        assert_eq!(proved.operation, operation.into());
+        assert_eq!(proved.result, result.into());
+        assert_eq!(proved.voters, [0, 1, 3].map(ReplicaId));
+        let names = Vec::from_iter(proved.voter_names.iter().map(|name| name.as_str()));
+        assert_eq!(names, ["replica-0", "replica-1", "replica-3"]);
     }
 }
 
@@ -316,7 +313,7 @@ fn bundle_with_receipts_is_signed_again_whole() {
         }
     }
     let receipts = client.only_receipts().2.expect("three replicas signed");
-    assert!(receipts.iter().all(|receipt| verify(&verifier(4), receipt).is_ok()));
+    assert!(receipts.iter().all(|receipt| authenticate(&verifier(4), receipt).is_ok()));
 }
 
 /// Otherwise the rest of the bundle would never be executed.
@@ -350,10 +347,10 @@ fn rejects_reply_to_unsent_request() {
 fn changed_receipt_is_rejected_with_exact_reason() {
     let verifier = verifier(4);
     let error_of =
-        |receipt: &Receipt| verify(&verifier, receipt).expect_err("the receipt was changed");
+        |receipt: &Receipt| authenticate(&verifier, receipt).expect_err("the receipt was changed");
     let resigned = |request: Request| Signed::sign(request, &genesis(4).cluster(), &client_key());
     let valid = receipt();
-    assert!(verify(&verifier, &valid).is_ok());
+    assert!(authenticate(&verifier, &valid).is_ok());
 
     let mut other = valid.clone();
     other.result = "a lie".into();
@@ -388,12 +385,12 @@ fn changed_receipt_is_rejected_with_exact_reason() {
             .expect("a valid genesis"),
         Ed25519,
     );
-    let verdict = verify(&other_cluster, &valid);
+    let verdict = authenticate(&other_cluster, &valid);
     assert_eq!(verdict, Err(InvalidReceipt::OtherCluster(valid.cluster)));
     let renamed = Receipt { cluster: other_cluster.epoch().cluster(), ..valid };
-    assert_eq!(verify(&other_cluster, &renamed), Err(InvalidReceipt::OtherGenesis));
+    assert_eq!(authenticate(&other_cluster, &renamed), Err(InvalidReceipt::OtherGenesis));
     let genesis_details = other_cluster.epoch().genesis().details();
-    let verdict = verify(&other_cluster, &Receipt { genesis_details, ..renamed });
+    let verdict = authenticate(&other_cluster, &Receipt { genesis_details, ..renamed });
     assert_eq!(verdict, Err(InvalidReceipt::Request));
 }
 
@@ -404,8 +401,8 @@ fn request_that_its_client_signs_again_proves_the_same() {
     let request = Request { acknowledged: valid.request.body.first, ..valid.request.body.clone() };
     let request = Signed::sign(request, &genesis(4).cluster(), &client_key());
     let signed_again = Receipt { request, ..valid.clone() };
-    let proved = verify(&verifier(4), &valid).expect("a valid receipt");
-    assert_eq!(verify(&verifier(4), &signed_again), Ok(proved));
+    let proved = authenticate(&verifier(4), &valid).expect("a valid receipt");
+    assert_eq!(authenticate(&verifier(4), &signed_again), Ok(proved));
 }
 
 #[test]
@@ -439,7 +436,7 @@ fn receipt_of_one_client_does_not_prove_request_of_another() {
         certificate: certificate(body(0, 1, 9, "a", "fine"), members.to_vec()),
     };
     let expected = InvalidReceipt::OtherClient { requested_by: ClientId(1), certified_for: ME };
-    assert_eq!(verify(&verifier, &receipt), Err(expected));
+    assert_eq!(authenticate(&verifier, &receipt), Err(expected));
 }
 
 #[test]
@@ -467,8 +464,8 @@ fn receipt_with_any_flipped_bit_is_rejected() {
     for bit in 0..8 * bytes.len() {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        let proved =
-            Receipt::from_bytes(&flipped).is_ok_and(|receipt| verify(&verifier, &receipt).is_ok());
+        let proved = Receipt::from_bytes(&flipped)
+            .is_ok_and(|receipt| authenticate(&verifier, &receipt).is_ok());
         assert!(!proved, "bit {bit}");
     }
 }
@@ -539,7 +536,7 @@ proptest! {
             let _ = client.deliver_receipt_of(replicas, valid_body(by));
         }
         let receipts = client.only_receipts().2.expect("the correct replicas are a quorum");
-        let proved = verify(&verifier(replicas), &receipts[0]).expect("the receipt is valid");
+        let proved = authenticate(&verifier(replicas), &receipts[0]).expect("the receipt is valid");
         prop_assert_eq!((proved.seq, proved.result), (Seq(9), "fine".into()));
     }
 
@@ -589,7 +586,7 @@ proptest! {
             certificate: certificate(lie, members),
         };
         prop_assert!(matches!(
-            verify(&verifier(replicas), &receipt),
+            authenticate(&verifier(replicas), &receipt),
             Err(InvalidReceipt::Certificate(_))
         ));
     }

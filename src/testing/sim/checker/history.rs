@@ -10,8 +10,8 @@ use quorate_core::wire::Blob;
 use quorate_kv::audit::Bookkeeping;
 use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Range, StoreSummary, WatchQuery};
 use quorate_message::{ReceiptBody, ReplyOutcome, Signed, ToClient, VerifiedClientMessage};
+use quorate_receipt::Receipt as Receipted;
 use quorate_replica::{Notice, Participation, Replica};
-use quorate_session::receipt::Receipt as Receipted;
 use quorate_session::{
     Done, ReadFailure, ReadResponse, ReadSource, ReplicaResponses, Ticket, TicketOutcome,
 };

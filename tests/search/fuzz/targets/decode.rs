@@ -15,7 +15,7 @@ use quorate_net::hello;
 use quorate_net::status::EvidenceRecord;
 use quorate_net::status::NodeStatus;
 use quorate_replica::Record;
-use quorate_session::Receipt;
+use quorate_receipt::Receipt;
 use std::sync::LazyLock;
 use world::Cluster;
 

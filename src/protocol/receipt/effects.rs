@@ -3,7 +3,7 @@
 //! `docs/reference/receipt-format.md` specifies these rules, and `scripts/verify-receipt.py`
 //! implements them, too.
 
-use crate::receipt::ProvedOperation;
+use crate::file::ProvedOperation;
 use quorate_core::name::Name;
 use quorate_core::types::Digest;
 use quorate_core::wire::{self, Blob};
@@ -38,7 +38,7 @@ const MAX_REFUSAL_BYTES: u64 = 64 << 10;
 
 /// How an operation ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     Done,
     /// It was carried out, but the replicas dropped its result for exceeding `result_bytes`.
     DoneWithoutResult,
@@ -49,7 +49,7 @@ pub(super) enum Ending {
 
 /// A change that an operation has certainly made.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum KeyChange {
+pub(crate) enum KeyChange {
     /// The value is `None` if the put kept the previous one, which the receipt does not show.
     Put {
         key: Blob,
@@ -59,10 +59,10 @@ pub(super) enum KeyChange {
 }
 
 /// What a key held when a read was executed.
-pub(super) struct KeyRead {
-    pub(super) key: Blob,
+pub(crate) struct KeyRead {
+    pub(crate) key: Blob,
     /// `None` if the key did not exist.
-    pub(super) value: Option<Blob>,
+    pub(crate) value: Option<Blob>,
 }
 
 /// A call that its program has accepted or refused.
@@ -82,7 +82,7 @@ pub struct ProvedCall {
 /// Whether this release knows how the result of an operation shows its outcome.
 ///
 /// The beginning is enough: an operation with any new part begins with its version's mark (EP-21).
-pub(super) fn is_known(operation: &[u8]) -> bool {
+pub(crate) fn is_known(operation: &[u8]) -> bool {
     let has_tag_up_to = |bytes: &[u8], last: u32| {
         bytes.first_chunk().is_some_and(|tag| u32::from_le_bytes(*tag) <= last)
     };
@@ -120,7 +120,7 @@ impl ProvedOperation {
         Some(ProvedCall { prefix, code, party: self.party.clone()?, input, output })
     }
 
-    pub(super) fn ending(&self) -> Ending {
+    pub(crate) fn ending(&self) -> Ending {
         if let Some(ending) = ending_of_dropped_result(&self.result) {
             return ending;
         }
@@ -145,7 +145,7 @@ impl ProvedOperation {
     }
 
     /// The puts and deletes that were executed. Reads, and branches that did not run, have none.
-    pub(super) fn changes(&self) -> Vec<KeyChange> {
+    pub(crate) fn changes(&self) -> Vec<KeyChange> {
         let Ok(operation) = KvOperation::from_bytes(&self.operation) else { return Vec::new() };
         match (operation, self.store_outcome()) {
             (KvOperation::Do(action), _) => {
@@ -169,7 +169,7 @@ impl ProvedOperation {
     /// The receipt's sender chose the operation. An earlier revision would pair an old value with a
     /// new time, and other options can leave out a key or its value. A transaction could read what
     /// it has just written.
-    pub(super) fn plain_get(&self) -> Option<KeyRead> {
+    pub(crate) fn plain_get(&self) -> Option<KeyRead> {
         let operation = KvOperation::from_bytes(&self.operation).ok()?;
         let KvOperation::Do(Action::Range(range)) = operation else { return None };
         let Range { keys, revision, limit, content, filter, counts_all: _, sort: _ } = range;
@@ -185,23 +185,23 @@ impl ProvedOperation {
     }
 
     /// Whether the result shows a change request whose edits were not made.
-    pub(super) fn has_unexecuted_request(&self) -> bool {
+    pub(crate) fn has_unexecuted_request(&self) -> bool {
         matches!(self.store_outcome(), Some(KvOutcome::Request(request, _)) if !is_executed(&request))
     }
 
     /// The parties that consented to the changes. `None` unless a change request made them.
-    pub(super) fn consenting_parties(&self) -> Option<Vec<Name>> {
+    pub(crate) fn consenting_parties(&self) -> Option<Vec<Name>> {
         let KvOutcome::Request(request, _) = self.store_outcome()? else { return None };
         is_executed(&request).then(|| request.approvers())
     }
 
     /// Whether the result is that of a transaction that ran an `else` branch, at any depth.
-    pub(super) fn has_failed_conditions(&self) -> bool {
+    pub(crate) fn has_failed_conditions(&self) -> bool {
         let Some(KvOutcome::Txn(outcomes)) = self.store_outcome() else { return false };
         outcomes.iter().any(|outcome| !outcome.has_matched)
     }
 
-    pub(super) fn store_outcome(&self) -> Option<KvOutcome> {
+    pub(crate) fn store_outcome(&self) -> Option<KvOutcome> {
         KvOperation::from_bytes(&self.operation).ok()?;
         match KvResult::from_bytes(&self.result).ok()? {
             KvResult::Done { revision: _, outcome } => Some(outcome),

@@ -65,7 +65,7 @@ macro_rules! fields {
     (@value $name:ident) => { $name };
     (@value $name:ident $value:expr) => { $value };
 }
-pub(super) use crate::fields;
+pub(crate) use crate::fields;
 
 /// A part of a statement.
 pub trait Describe {
@@ -151,11 +151,11 @@ impl Report {
     }
 
     /// Says that a valid file does not show what a reader would assume.
-    pub(super) fn with_warning(self, finding: impl Into<String>) -> Report {
+    pub(crate) fn with_warning(self, finding: impl Into<String>) -> Report {
         Report { finding: finding.into(), is_warning: true, ..self }
     }
 
-    pub(super) fn in_ended_epoch(self) -> Report {
+    pub(crate) fn in_ended_epoch(self) -> Report {
         Report { has_epoch_ended: true, ..self }
     }
 

@@ -9,7 +9,7 @@
 //! changed later. The result may say that the service refused the operation.
 //! `docs/reference/receipt-format.md` specifies the format.
 
-use super::epoch_proofs::{explain, verifier_after};
+use crate::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{Check, ClusterId, PublicKey, Scheme};
 use quorate_core::format::{Format, VersionError};
@@ -22,16 +22,16 @@ use quorate_message::{Body, EpochProof, ReceiptCertificate, Reject, Request, Sig
 
 /// The proof that an operation was executed, to be saved and shown to others.
 ///
-/// Nothing in it is verified; [`verify`] does that.
+/// Nothing in it is verified; [`authenticate`] does that.
 ///
 /// ```no_run
-/// use quorate_session::receipt::{Receipt, verify};
+/// use quorate_receipt::{Receipt, authenticate};
 /// use quorate_core::crypto::Ed25519;
 /// use quorate_message::Verifier;
 ///
 /// # fn example(verifier: &Verifier<Ed25519>) -> Result<(), Box<dyn std::error::Error>> {
 /// let receipt = Receipt::from_bytes(&std::fs::read("invoice-7.receipt")?)?;
-/// let proved = verify(verifier, &receipt)?;
+/// let proved = authenticate(verifier, &receipt)?;
 /// println!("executed as client {} at {}", proved.client, proved.seq);
 /// # Ok(())
 /// # }
@@ -170,7 +170,7 @@ pub enum InvalidReceipt {
 /// Verifies a receipt, and returns the facts that it proves.
 ///
 /// The verifier is that of epoch 0; no replica is asked.
-pub fn verify<S: Scheme>(
+pub fn authenticate<S: Scheme>(
     verifier: &Verifier<S>,
     receipt: &Receipt,
 ) -> Result<ProvedOperation, InvalidReceipt> {

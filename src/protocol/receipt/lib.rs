@@ -3,19 +3,18 @@
 //! [`verify`] and [`verify_evidence`] turn a file into a statement that contains only proven facts.
 //! Nothing that an unsigned byte of the file selects is part of it. A statement becomes a
 //! [`Report`], and both the text and the JSON output are rendered from that report.
-//! [`require`](crate::receipt::ProvedOperation::require) tells whether a receipt proves what the
+//! [`require`](ProvedOperation::require) tells whether a receipt proves what the
 //! user wanted to know.
 //!
 //! A report is built by exhaustive destructuring, without `..` and without wildcard arms. So a new
 //! field or variant of an operation or a result does not compile until the report shows it.
 //!
 //! ```no_run
-//! use quorate_session::statement;
 //! use quorate_core::crypto::Ed25519;
 //! use quorate_message::Verifier;
 //!
 //! # fn example(verifier: &Verifier<Ed25519>) -> Result<(), Box<dyn std::error::Error>> {
-//! let statement = statement::verify(verifier, &std::fs::read("invoice-7.receipt")?)?;
+//! let statement = quorate_receipt::verify(verifier, &std::fs::read("invoice-7.receipt")?)?;
 //! print!("{}", statement.report());
 //! # Ok(())
 //! # }
@@ -23,28 +22,28 @@
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
-mod commands;
+mod describe;
 mod effects;
-mod evidence;
-mod executed;
+mod epoch_proofs;
 mod expectation;
 mod facts;
+mod file;
 mod history;
-mod operations;
-mod policies;
 mod report;
 mod txn;
 mod verification;
 
+pub use describe::executed::Encoding;
+pub use describe::operations::name_of_refusal;
 pub use effects::ProvedCall;
-pub use executed::Encoding;
+pub use epoch_proofs::verifier_after;
 pub use expectation::{
     CallOptions, Expectation, ExpectationOptions, ExpectationOptionsError, ExpectedCall,
     UnexpectedError,
 };
 pub use facts::report_signed;
+pub use file::{InvalidReceipt, ProvedOperation, Receipt, ReceiptFormatError, authenticate};
 pub use history::ProvedHistory;
-pub use operations::name_of_refusal;
 pub use report::{Describe, FieldValue, Fields, Report, or_else};
 pub use txn::{NoTxnError, ProvedTxn};
 pub use verification::{

@@ -4,11 +4,11 @@
 //! change request that nobody approved all have genuine receipts, which contain the key and the
 //! value.
 
-use super::effects::{Ending, KeyChange, ProvedCall};
-use super::history::who_agreed;
-use super::operations::refusal_reason;
-use super::report::Report;
-use crate::receipt::ProvedOperation;
+use crate::describe::operations::refusal_reason;
+use crate::effects::{Ending, KeyChange, ProvedCall};
+use crate::file::ProvedOperation;
+use crate::history::who_agreed;
+use crate::report::Report;
 use quorate_core::name::Name;
 use quorate_core::types::Digest;
 use quorate_core::wire::Blob;

@@ -3,9 +3,9 @@
 //! Its sender chose the page, and may show a change that was undone long ago. So an expectation
 //! without a revision is about the key's present state, and each verdict says what that was.
 
-use super::expectation::UnexpectedError;
-use super::report::{Describe, FieldValue, Fields, Report, fields, or_else};
-use crate::receipt::ProvedOperation;
+use crate::expectation::UnexpectedError;
+use crate::file::ProvedOperation;
+use crate::report::{Describe, FieldValue, Fields, Report, fields, or_else};
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, Timestamp};
 use quorate_core::wire::Blob;
@@ -51,7 +51,7 @@ impl ProvedHistory {
     }
 
     /// Requires that the key got this value or was deleted, with the consent of these parties.
-    pub(super) fn require(
+    pub(crate) fn require(
         &self,
         key: &Blob,
         revision: Option<u64>,
@@ -84,7 +84,7 @@ impl ProvedHistory {
     }
 
     /// For a reader who has expected nothing.
-    pub(super) fn with_verdict_on_page(&self, report: Report) -> Report {
+    pub(crate) fn with_verdict_on_page(&self, report: Report) -> Report {
         let time = self.time;
         let is_complete = self.page.is_complete(&self.query);
         let mut verdict = if is_complete {
@@ -101,7 +101,7 @@ impl ProvedHistory {
     }
 
     /// For a reader whose expectation was met.
-    pub(super) fn with_verdict_on_change(&self, report: Report, revision: Option<u64>) -> Report {
+    pub(crate) fn with_verdict_on_change(&self, report: Report, revision: Option<u64>) -> Report {
         let time = self.time;
         let subject = match revision {
             None => format!("state AS OF {time}"),
@@ -149,7 +149,7 @@ fn require_consent(change: &RecordedChange, party: &Name) -> Result<(), Unexpect
 }
 
 /// The sentence of a verdict that says how a change came about.
-pub(super) fn who_agreed(cause: &ChangeCause, author: Option<&Name>) -> String {
+pub(crate) fn who_agreed(cause: &ChangeCause, author: Option<&Name>) -> String {
     let author = author.map_or("", Name::as_str);
     match cause {
         ChangeCause::Unknown => "Its time and its consent are UNKNOWN.".to_owned(),
@@ -165,7 +165,7 @@ pub(super) fn who_agreed(cause: &ChangeCause, author: Option<&Name>) -> String {
     }
 }
 
-pub(super) fn describe_page(query: &HistoryQuery, page: &HistoryPage) -> Fields {
+pub(crate) fn describe_page(query: &HistoryQuery, page: &HistoryPage) -> Fields {
     let HistoryPage { present, lines, next, is_cluster_restored } = page;
     fields! {
         type: "history",

@@ -1,7 +1,7 @@
 //! Describes the operations that the service never sees: commands, and the list of clients.
 
 use super::operations::undecoded;
-use super::report::{Describe, FieldValue, Fields, fields, or_else};
+use crate::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::wire::{self, Blob};
 use quorate_message::parameters::ParameterValue;
 use quorate_message::{
@@ -12,7 +12,7 @@ use quorate_message::{
 use quorate_state::{ClientKeys, ClientRecord, Right, Rights, clients};
 
 /// Describes an operation and its result. None if the operation is for the service.
-pub(super) fn describe(operation: &Blob, result: &Blob) -> Option<(Fields, Fields)> {
+pub(crate) fn describe(operation: &Blob, result: &Blob) -> Option<(Fields, Fields)> {
     let (operation, described) = match Command::from_operation(operation) {
         Some(command) => {
             let result = wire::decode::<CommandResult>(result, wire::MAX_BYTES).ok();
@@ -63,7 +63,7 @@ fn describe_proposal(signed: &SignedProposal) -> Fields {
     }
 }
 
-pub(super) fn describe_change(ChangeRecord { applied, changes, by }: &ChangeRecord) -> Fields {
+pub(crate) fn describe_change(ChangeRecord { applied, changes, by }: &ChangeRecord) -> Fields {
     let by = match by {
         Approvers::Admins(id, approved_by) => fields! { proposal: text(id), approved_by },
         Approvers::Client(made_by_client) => fields! { made_by_client },

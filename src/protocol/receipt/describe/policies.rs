@@ -1,6 +1,6 @@
 //! Describes policies, change requests, programs, and their refusals.
 
-use super::report::{Describe, FieldValue, Fields, fields, or_else};
+use crate::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_kv::{
     CallFailure, ChangeRequest, Consent, ConsentOperation, Edit, PolicyError, ProgramError,
     RequestStatus,

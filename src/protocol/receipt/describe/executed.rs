@@ -2,7 +2,7 @@
 
 use super::commands::{self, describe_change};
 use super::operations::{self, undecoded};
-use super::report::{Describe, FieldValue, Fields, fields, or_else};
+use crate::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::wire::Blob;
 use quorate_kv::{self as kv, LeaseId};
 use quorate_message::ExecutedOperation;

@@ -1,9 +1,9 @@
 //! Verifies files with only the cluster file, and returns the facts that they prove.
 
-use super::effects::is_known;
-use super::expectation::UnexpectedError;
+use crate::effects::is_known;
 use crate::epoch_proofs::verifier_after;
-use crate::receipt::{self, InvalidReceipt, ProvedOperation, Receipt, ReceiptFormatError};
+use crate::expectation::UnexpectedError;
+use crate::file::{InvalidReceipt, ProvedOperation, Receipt, ReceiptFormatError, authenticate};
 use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
 use quorate_core::format::{DecodeError, Format, VersionError};
 use quorate_core::name::Name;
@@ -83,7 +83,7 @@ pub fn verify<S: Scheme>(
     file: &[u8],
 ) -> Result<ProvedOperation, VerifyError> {
     let receipt = Receipt::from_bytes(file)?;
-    let proved = receipt::verify(verifier, &receipt)?;
+    let proved = authenticate(verifier, &receipt)?;
 
     // An operation keeps its meaning in all later versions. But of a new one, we cannot even tell
     // whether it was refused (EP-22).

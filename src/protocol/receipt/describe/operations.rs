@@ -4,10 +4,10 @@
 //! exist, and a keys-only read returns empty values. A field that the operation did not ask for is
 //! left out. A result that does not fit its operation is shown as bytes.
 
-use super::history;
 use super::policies::{self, describe_request};
-use super::report::{Describe, FieldValue, Fields, fields, or_else};
-use crate::receipt::ProvedOperation;
+use crate::file::ProvedOperation;
+use crate::history;
+use crate::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
 use quorate_kv::{
@@ -20,7 +20,7 @@ use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
 
 /// Describes an operation and its result.
-pub(super) fn describe(operation: &Blob, result: &Blob) -> (Fields, Fields) {
+pub(crate) fn describe(operation: &Blob, result: &Blob) -> (Fields, Fields) {
     let decoded = KvOperation::from_bytes(operation).ok();
     let described = KvResult::from_bytes(result).ok().and_then(|result| match result {
         KvResult::Done { revision, outcome } => {
@@ -34,7 +34,7 @@ pub(super) fn describe(operation: &Blob, result: &Blob) -> (Fields, Fields) {
 }
 
 /// Bytes of another service or version.
-pub(super) fn undecoded(bytes: &Blob) -> Fields {
+pub(crate) fn undecoded(bytes: &Blob) -> Fields {
     fields! { type: "unknown", bytes }
 }
 
@@ -379,7 +379,7 @@ fn describe_limit(limit: &LimitError) -> (&'static str, Fields) {
 }
 
 /// A few words on why the operation of a receipt was refused.
-pub(super) fn refusal_reason(receipt: &ProvedOperation) -> &'static str {
+pub(crate) fn refusal_reason(receipt: &ProvedOperation) -> &'static str {
     match KvResult::from_bytes(&receipt.result) {
         Ok(KvResult::Refused(refusal)) if !Command::is_one(&receipt.operation) => {
             name_of_refusal(&refusal)

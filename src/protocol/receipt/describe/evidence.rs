@@ -1,6 +1,6 @@
 //! Describes the two messages of an evidence record.
 
-use super::report::{Describe, FieldValue, Fields, fields, or_else};
+use crate::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::types::Digest;
 use quorate_core::wire;
 use quorate_message::{
@@ -8,7 +8,7 @@ use quorate_message::{
     PreparedCertificate, Signed, ViewChange,
 };
 
-pub(super) fn describe(evidence: &Evidence) -> [Fields; 2] {
+pub(crate) fn describe(evidence: &Evidence) -> [Fields; 2] {
     match evidence {
         Evidence::PrePrepare(first, second) => both(first, second, pre_prepare),
         Evidence::Prepare(first, second) => {

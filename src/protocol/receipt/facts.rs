@@ -1,10 +1,10 @@
 //! The report of each kind of statement: what it proves, and what it does not.
 
-use super::effects::Ending;
-use super::report::{Describe, FieldValue, Fields, Report, fields, or_else};
-use super::verification::ProvedConflict;
-use super::{commands, evidence, operations};
-use crate::receipt::ProvedOperation;
+use crate::describe::{commands, evidence, operations};
+use crate::effects::Ending;
+use crate::file::ProvedOperation;
+use crate::report::{Describe, FieldValue, Fields, Report, fields, or_else};
+use crate::verification::ProvedConflict;
 use quorate_core::types::Seq;
 use quorate_core::wire::Blob;
 use std::fmt;

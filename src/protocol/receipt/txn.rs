@@ -1,6 +1,6 @@
 //! The operation of a receipt as typed actions and outcomes, for applications.
 
-use crate::receipt::ProvedOperation;
+use crate::file::ProvedOperation;
 use quorate_kv::{Action, BlockOutcome, Compare, KvOperation, KvOutcome, KvRefusal, KvResult};
 
 /// A transaction that the store executed. A single put, get or delete is one without conditions.
