@@ -6,7 +6,7 @@ use crate::globals::Globals;
 use crate::output::{Reader, is_confirmed};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::items::{ListedRequest, RequestReport, describe_awaited, quote_truncated};
+use quorate_admin::items::{ListedRequest, RequestReport, describe_awaited, quote_key};
 use quorate_client::{ChangeRequest, Edit, RequestStatus, Requested};
 use quorate_kv::{ConsentOperation, KvOperation};
 use quorate_message::describe::names;
@@ -169,7 +169,7 @@ fn confirm(report: &RequestReport) -> Result<(), Failure> {
         return Ok(());
     }
     note!("{report}");
-    if is_confirmed("Consent to this for your party?") {
+    if is_confirmed(&format!("Consent to changing {} for your party?", report.key_count())) {
         Ok(())
     } else {
         Err(Failure::refused("no consent was given"))
@@ -226,7 +226,7 @@ fn watch(globals: &Globals) -> Result<(), Failure> {
 }
 
 fn describe_keys(request: &ChangeRequest) -> String {
-    let first = quote_truncated(&request.first_key);
+    let first = quote_key(&request.first_key);
     match request.key_count.saturating_sub(1) {
         0 => first,
         more => format!("{first} and {more} more"),

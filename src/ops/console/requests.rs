@@ -8,7 +8,7 @@ use super::diffs::{Diff, describe_edit};
 use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
-use quorate_admin::items::{ListedRequest, RequestReport, quote_truncated};
+use quorate_admin::items::{ListedRequest, RequestReport, quote_key};
 use quorate_client::{ChangeRequest, RequestStatus};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -45,7 +45,7 @@ pub(super) async fn list_requests(
     all.sort_by_key(|request| Reverse((request.status == RequestStatus::Open, request.number)));
     let header = |request: &ChangeRequest| RequestHeader {
         request: ListedRequest::new(request),
-        first_key: quote_truncated(&request.first_key),
+        first_key: quote_key(&request.first_key),
     };
     Ok(Json(Requests { requests: all.iter().map(header).collect() }))
 }

@@ -13,4 +13,4 @@ pub use json::{EventJson, HistoryJson, ItemJson, KeyJson, ValueJson};
 pub use listing::Listing;
 pub use quorate_client::internal::Writers;
 pub use requests::{DiffLine, ListedRequest, RequestReport, describe_awaited, summarize_request};
-pub use text::{display_bytes, quote_truncated};
+pub use text::{display_bytes, quote_key, quote_truncated};

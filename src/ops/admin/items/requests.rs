@@ -1,7 +1,7 @@
 //! Change requests with their diffs. A party approves what it reads here, so nothing is truncated,
 //! and no byte of a key or value can pose as output.
 
-use super::{KeyJson, ValueJson, quote_truncated};
+use super::{KeyJson, ValueJson, quote_key};
 use crate::governance::policies::ListedPolicy;
 use quorate_client::{
     ChangeRequest, Edit, Error, KeyValueClient, Replaced, RequestStatus, Requested,
@@ -135,11 +135,19 @@ impl RequestReport {
         })
     }
 
+    /// The number of keys, as in `31 keys`. Not all of them may fit on the approver's screen.
+    pub fn key_count(&self) -> String {
+        match self.edits.len() {
+            1 => "1 key".to_owned(),
+            count => format!("{count} keys"),
+        }
+    }
+
     /// Repeats each edit in one line, because a long value can push the others out of sight.
     fn write_summary(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "\nThe same edits in short:")?;
         for (edit, replaced) in &self.edits {
-            write!(out, "  {} {}", verb(edit, replaced), quote_truncated(&edit.key))?;
+            write!(out, "  {} {}", verb(edit, replaced), quote_key(&edit.key))?;
             if let Some(value) = &edit.value {
                 write!(out, ", new length {}", value.len())?;
             }
@@ -228,7 +236,8 @@ impl fmt::Display for RequestReport {
         }
         match self.request.status {
             RequestStatus::Open => {
-                writeln!(out, "Open; it waits for {}.", describe_awaited(&self.request))
+                let awaited = describe_awaited(&self.request);
+                writeln!(out, "Open; it changes {}, and waits for {awaited}.", self.key_count())
             }
             RequestStatus::Executed(revision) => writeln!(out, "Executed at revision {revision}."),
             closed => writeln!(out, "Closed: {}.", closed.explain()),

@@ -1,5 +1,7 @@
 //! Untrusted bytes as one line of text.
 
+use quorate_message::describe::quote;
+
 /// Maximum characters of a value in text output.
 const MAX_DISPLAYED: usize = 60;
 
@@ -13,6 +15,15 @@ pub fn display_bytes(bytes: &[u8]) -> String {
 pub fn quote_truncated(bytes: &[u8]) -> String {
     let (text, mark) = truncate(bytes);
     format!("\"{text}\"{mark}")
+}
+
+/// Quotes and truncates a key in ASCII, so that an approver can tell it from one with look-alike
+/// letters.
+pub fn quote_key(key: &[u8]) -> String {
+    match key.get(..MAX_DISPLAYED).filter(|start| start.len() < key.len()) {
+        Some(start) => format!("{}… ({} bytes)", quote(start), key.len()),
+        None => quote(key),
+    }
 }
 
 /// The escaped beginning of a text, and a mark if it was truncated.
