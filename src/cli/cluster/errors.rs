@@ -66,9 +66,11 @@ impl From<SetupError> for Failure {
             E::Received(ConfigError::Read { .. } | ConfigError::Version { .. }) => {
                 Failure::local(error)
             }
-            E::Received(_) | E::Clients(_) | E::Update { error: InstallError::Fork, .. } => {
-                Failure::not_verified(error)
-            }
+            E::Received(_)
+            | E::Clients(_)
+            | E::OtherBase(_)
+            | E::NotRebuilt(_)
+            | E::Update { error: InstallError::Fork, .. } => Failure::not_verified(error),
             E::Init(_) | E::NoBase(_) | E::Update { .. } => Failure::local(error),
         }
     }

@@ -221,6 +221,14 @@ pub fn publish(directory: &Path, file: &ClusterFile) -> Result<PathBuf, Founding
     Ok(path)
 }
 
+/// Where the party of a directory keeps its copy of this cluster file. None unless the directory is
+/// that of a party which the file lists.
+pub fn installed_path(directory: &Path, file: &ClusterFile) -> Option<PathBuf> {
+    let config = directory.join(CONFIG);
+    let own = PartyFile::load(&config.join(OWN_FILE)).ok()?;
+    require_listed(own.founder(), file).ok().map(|_| config.join("cluster.toml"))
+}
+
 /// The rules that both [`assemble`] and [`join`] check: a party does not trust the one that ran
 /// [`assemble`].
 fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, FoundingError> {

@@ -43,7 +43,7 @@ start_parties() {
     prints "systemctl enable" as_operator "quorate party join out/cluster.toml --dir . --data /var/lib/quorate"
     for id in 1 2 3; do
         party=$directory/${others[id - 1]}
-        "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" >/dev/null
+        "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" "$@" >/dev/null
         "$QUORATE" node --config "$party/config/replica.toml" >"$directory/log-$id" 2>&1 &
         pids[id]=$!
     done
@@ -148,9 +148,12 @@ as_root bash -ec "$(sed -n '/^   systemctl disable --now quorate quorate-gateway
 rm -r "$root/etc/systemd/system/quorate-gateway.service.d"
 as_root systemctl daemon-reload
 create_parties
-as_operator "quorate snapshot restore /var/lib/old-quorate/quorate-snapshots/snapshots/*.snapshot /var/lib/old-quorate/quorate-ledger/ledger \
-    --cluster /var/lib/old-quorate/quorate-replica/cluster.toml --name trade --party *.party --dir out" >/dev/null
-start_parties
+# acme rebuilds the state for itself, and once more for the other parties, which cannot read its backups.
+for target in /etc/quorate out; do
+    as_operator "quorate snapshot restore /var/lib/old-quorate/quorate-snapshots/snapshots/*.snapshot /var/lib/old-quorate/quorate-ledger/ledger \
+        --cluster /var/lib/old-quorate/quorate-replica/cluster.toml --name trade --party *.party --dir $target" >/dev/null
+done
+start_parties --trust-copy
 await "the restored cluster has the data" 120 prints works etcdctl_on_socket get acme/etcd
 await "its ledger begins with the first batch" 60 as_operator \
     "quorate ledger verify /var/lib/quorate-ledger/ledger --require-from 1 --config config/client.toml"

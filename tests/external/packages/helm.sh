@@ -175,7 +175,9 @@ kubectl delete deployment billing
 kubectl delete pvc,secret --all
 cd restored || exit
 create_parties 7100
-"$QUORATE" snapshot restore old.snapshot --cluster ../acme/config/cluster.toml --name trade --party ./*.party --dir out >/dev/null
+for target in out "${parties[@]}"; do
+    "$QUORATE" snapshot restore old.snapshot --cluster ../acme/config/cluster.toml --name trade --party ./*.party --dir "$target" >/dev/null
+done
 join_and_install
 for party in "${parties[@]}"; do
     prints base-state receive "$party" first-key keys/replica.key || fail "the key was accepted without the state"

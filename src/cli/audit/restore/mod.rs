@@ -3,10 +3,9 @@
 mod inputs;
 
 use super::offline::{decode_state, empty_input};
-use crate::Failure;
 use crate::cluster::init::{CreatedTrial, NewCluster, Trial, describe_trial};
-use crate::cluster::party::assemble::describe_published;
 use crate::globals::Globals;
+use crate::{Failure, binary_name};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_admin::founding::{Restore, RestoreReport, SetupError, load_party};
@@ -29,13 +28,13 @@ use std::sync::Arc;
 /// If the inputs prove that more batches were decided than they can restore, it exits with 4. Add
 /// inputs, or accept the loss with --until-seq.
 ///
-/// With --party, it writes the cluster file for these parties. Otherwise, it creates a trial
-/// cluster.
+/// With --party, it writes the cluster file for these parties. Each of them should run the command
+/// itself, with the --dir of its 'quorate party new'. Without --party, it creates a trial cluster.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot restore monday.snapshot --cluster old/cluster.toml --dir trial
   quorate snapshot restore ledger --until-time 2030-01-31 --cluster old/cluster.toml --dir trial
-  quorate snapshot restore *.snapshot --cluster old/cluster.toml --dir out --name trade --party *.party")]
+  quorate snapshot restore *.snapshot --cluster old/cluster.toml --dir /etc/quorate --name trade --party *.party")]
 pub struct Command {
     /// Snapshot files and ledger directories of the old cluster
     #[arg(required = true, value_name = "FILE")]
@@ -119,8 +118,11 @@ impl Command {
         let restore = self.verify(service)?;
         let (terms, report) = restore.assemble(name, &parties, self.approvals, &self.new.set)?;
         let path = founding::publish(&self.new.dir, &terms.file)?;
-        let stored = store_base(&path, &restore)?;
-        let text = format!("{terms}\n{stored}\n{}", describe_published(&path));
+        // `party join` takes a base only from the party's own configuration, unless told otherwise.
+        let installed = founding::installed_path(&self.new.dir, &terms.file);
+        let stored = store_base(installed.as_ref().unwrap_or(&path), &restore)?;
+        let next_step = describe_next_step(&path, installed.map(|_| &*self.new.dir));
+        let text = format!("{terms}\n{stored}\n{next_step}");
         globals.output().print(&text, &RestoredCluster { cluster: terms, report })
     }
 
@@ -147,6 +149,15 @@ impl Command {
         }
         Ok(restore)
     }
+}
+
+fn describe_next_step(cluster: &Path, own_directory: Option<&Path>) -> String {
+    let cluster = cluster.display();
+    let step = match own_directory.map(Path::display) {
+        Some(directory) => format!("  {} party join {cluster} --dir {directory}", binary_name()),
+        None => "  Each party runs this command itself, with the --dir of its 'party new'.".into(),
+    };
+    format!("Wrote {cluster}. It contains no secrets.\n\nNext step:\n{step}\n")
 }
 
 /// Writes the base, and returns a line about it.

@@ -41,7 +41,7 @@ impl Assemble {
     }
 }
 
-pub fn describe_published(cluster: &Path) -> String {
+fn describe_published(cluster: &Path) -> String {
     let binary = binary_name();
     let cluster = cluster.display();
     format!(

@@ -16,12 +16,14 @@ use std::path::PathBuf;
 ///
 /// Refuses the file unless it lists this party exactly as in its party file. Prints what the party
 /// agrees to, and the cluster id to compare with the other parties. Safe to repeat.
+///
+/// To join a restored cluster, first run 'quorate snapshot restore' yourself, with the same --dir.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate party join out/cluster.toml --dir /etc/quorate
   quorate party join cluster.toml --replica 4 --client-id 5 --dir /etc/quorate")]
 pub struct Join {
-    /// The cluster file that 'quorate party assemble' wrote
+    /// The cluster file that 'quorate party assemble' or 'quorate snapshot restore' wrote
     cluster: PathBuf,
     /// The directory that was given to 'quorate party new'
     #[arg(long, value_name = "DIR")]
@@ -38,6 +40,10 @@ pub struct Join {
     /// To join a running cluster: the ID of this party's first client
     #[arg(long = "client-id", value_name = "N", requires = "replica")]
     client: Option<u32>,
+    /// For a restored cluster: use the base.state beside the cluster file instead of rebuilding it.
+    /// Its author can put any value, consent or key into it
+    #[arg(long, conflicts_with = "replica")]
+    trust_copy: bool,
 }
 
 #[derive(Serialize)]
@@ -59,6 +65,7 @@ impl Join {
             data: self.data.as_deref(),
             admin_port: self.admin_port,
             admitted: self.replica.zip(self.client),
+            trusts_copy: self.trust_copy,
         };
         let (joined, terms) = join(&options, service, show_progress)?;
         globals.output().show(&JoinedParty {

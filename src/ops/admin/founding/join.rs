@@ -4,7 +4,7 @@ use super::report::describe_base;
 use super::{SetupError, Terms};
 use quorate_config::founding::{self, FoundingError, Joined};
 use quorate_config::paths::CONFIG;
-use quorate_config::{ClusterFile, base_file, install_epochs};
+use quorate_config::{ClusterFile, ConfigError, base_file, install_epochs};
 use quorate_state::{Base, RawService};
 use std::path::Path;
 
@@ -18,6 +18,9 @@ pub struct JoinOptions<'a> {
     pub admin_port: u16,
     /// The IDs of its replica and its client, if a proposal added the party to a running cluster.
     pub admitted: Option<(u16, u32)>,
+    /// Whether to take the restored state from beside the cluster file, although the party has not
+    /// rebuilt it.
+    pub trusts_copy: bool,
 }
 
 /// Writes the party's configuration. `progress` gets the verb of each step that processes
@@ -27,7 +30,7 @@ pub fn join<P: FnMut(u64, u64)>(
     service: &dyn RawService,
     progress: impl Fn(&'static str) -> P,
 ) -> Result<(Joined, Terms), SetupError> {
-    let JoinOptions { cluster, directory, data, admin_port, admitted } = *options;
+    let JoinOptions { cluster, directory, data, admin_port, admitted, trusts_copy } = *options;
     let file = ClusterFile::load(cluster).map_err(SetupError::Received)?;
     let base = load_base(options, &file, progress("checking"))?;
     let restored = base.as_ref().map(|base| describe_base(&file, base, service)).transpose()?;
@@ -35,14 +38,19 @@ pub fn join<P: FnMut(u64, u64)>(
     // A repeated join keeps the installed file, whose addresses and epoch may differ.
     let installed = joined.replica.with_file_name("cluster.toml");
     let file = update_cluster_file(&installed, file)?;
-    if let Some(base) = &base {
+    if trusts_copy && let Some(base) = &base {
         base_file::store(&installed, base, progress("copying"))?;
     }
+    let is_base_copied = trusts_copy && base.is_some();
     let own = admitted.is_none().then(|| joined.name.clone());
-    Ok((joined, Terms { file, own, restored }))
+    Ok((joined, Terms { file, own, restored, is_base_copied }))
 }
 
 /// The checked base of a restored cluster. A party that joins later fetches the state instead.
+///
+/// The author of a base can put any value, consent or client key into it, and only a rebuild shows
+/// that it has not. So we use the base that `snapshot restore` has written into the party's own
+/// configuration, and not one that has arrived with the cluster file.
 fn load_base(
     options: &JoinOptions<'_>,
     file: &ClusterFile,
@@ -51,10 +59,20 @@ fn load_base(
     let Some(origin) = file.origin.as_ref().filter(|_| options.admitted.is_none()) else {
         return Ok(None);
     };
-    // The base is deleted after the first checkpoint, and a repeated join does not need it.
-    let has_joined = options.directory.join(CONFIG).join("cluster.toml").exists();
-    match base_file::load(options.cluster, origin, progress).map_err(SetupError::Received)? {
-        None if !has_joined => Err(SetupError::NoBase(base_file::path(options.cluster))),
+    let installed = options.directory.join(CONFIG).join("cluster.toml");
+    let base = if options.trusts_copy {
+        base_file::load(options.cluster, origin, progress).map_err(SetupError::Received)?
+    } else {
+        base_file::load(&installed, origin, progress).map_err(|error| match error {
+            ConfigError::Wrong { path, .. } => SetupError::OtherBase(path),
+            error => SetupError::Received(error),
+        })?
+    };
+    match base {
+        // The base is deleted after the first checkpoint, and a repeated join does not need it.
+        None if installed.exists() => Ok(None),
+        None if options.trusts_copy => Err(SetupError::NoBase(base_file::path(options.cluster))),
+        None => Err(SetupError::NotRebuilt(options.directory.into())),
         base => Ok(base),
     }
 }

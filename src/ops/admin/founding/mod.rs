@@ -42,9 +42,18 @@ pub enum SetupError {
     )]
     LowerVersion(u16),
     #[error(
-        "this cluster starts from a restored state, but {0} is missing: copy it together with the \
-         cluster file, or run the same 'quorate snapshot restore' yourself"
+        "this cluster starts from a restored state, whose author can put any value, consent or key \
+         into it: rebuild that state yourself, by running the same 'quorate snapshot restore' with \
+         '--dir {0}'. If you cannot, and you trust the author, add --trust-copy"
     )]
+    NotRebuilt(PathBuf),
+    #[error(
+        "the cluster file names another state than {0}, which you have rebuilt: either the parties \
+         have used different inputs or options for 'quorate snapshot restore', or somebody has \
+         changed the state. Do not join until you all get the same cluster id"
+    )]
+    OtherBase(PathBuf),
+    #[error("the restored state {0} is missing: copy it together with the cluster file")]
     NoBase(PathBuf),
     #[error("cannot update {path} with the given cluster file ({error}): {}", update_advice(error))]
     Update { path: PathBuf, error: InstallError },

@@ -79,7 +79,7 @@ impl Restore {
         let base = &self.restored.base;
         let powers = Powers::at_start(&file, &clients_at_start(&file, base)?, base.policies());
         let restored = Some(RestoredTerms { text: report.text.clone(), powers });
-        Ok((Terms { file, own: None, restored }, report))
+        Ok((Terms { file, own: None, restored, is_base_copied: false }, report))
     }
 
     fn parameters(&self, assignments: &[Assignment]) -> Result<Parameters, SetupError> {

@@ -15,6 +15,8 @@ pub struct Terms {
     /// The party that reads them.
     pub(super) own: Option<Name>,
     pub(super) restored: Option<RestoredTerms>,
+    /// Whether the party has accepted a base that somebody else has built.
+    pub(super) is_base_copied: bool,
 }
 
 /// What the base of a restored cluster adds.
@@ -26,7 +28,7 @@ pub(super) struct RestoredTerms {
 
 impl Terms {
     pub fn new(file: ClusterFile) -> Terms {
-        Terms { file, own: None, restored: None }
+        Terms { file, own: None, restored: None, is_base_copied: false }
     }
 
     fn committee(&self) -> Committee {
@@ -50,6 +52,10 @@ impl Terms {
         let needed = usize::from(admins.needed);
         let quorum = self.committee().quorum();
         let mut warnings = self.consequences().warnings;
+        if self.is_base_copied {
+            let author = "you have not rebuilt the restored state, so you rely on its author";
+            warnings.push(format!("{author} for every value, consent and client key in it"));
+        }
         if needed < quorum {
             warnings.push(format!(
                 "any {needed} of the parties can take over the cluster; the default is {quorum}"
@@ -89,8 +95,8 @@ impl Terms {
             let unknown = "Without base.state, only 'quorate client list' can show the clients.\n";
             return write!(
                 out,
-                "\nThe cluster continues cluster {}\nafter its sequence number {}. To prove that, each \
-                 party runs the same 'snapshot restore'.\n\n{}",
+                "\nThe cluster continues cluster {}\nafter its sequence number {}. To make sure of that, \
+                 each party runs the same 'snapshot restore'.\n\n{}",
                 origin.cluster.0,
                 origin.seq,
                 self.restored.as_ref().map_or(unknown, |restored| &restored.text)
