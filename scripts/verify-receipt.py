@@ -1,12 +1,21 @@
 #!/usr/bin/env python3
-"""Verifies a Quorate receipt, and prints the facts that it proves as JSON.
+"""Checks that a Quorate receipt answers your question, and prints the verdict as JSON.
 
 Only the cluster id is trusted, so get it from the parties. The receipt and the cluster file may
-come from anyone. State the key and the value that you expect: a refused put has a receipt, too.
-If the change needs the approval of several parties, name them with --expect-consent.
-For what a key held, add --expect-read, and check the time of the read in the verdict.
-A key's history proves its state at the time in the verdict. For an earlier change, add --expect-revision.
-For the call of a program, state its prefix with --expect-call, and its code, party, input or output.
+come from anyone. Because a genuine receipt may prove something else than its sender claims, you
+choose one of these questions:
+
+  state      What did this key hold at a recent time, and who agreed to it?
+             --key, --value or --absent; optionally --consent, --party, --max-age
+  change     Was this change made at some time, even if it was undone?
+             --key, --value or --absent; optionally --consent, --party, --revision
+  history    What is the history of this key?
+             --key; optionally --max-age
+  call       Did a program accept this call?
+             --prefix; optionally --code, --party, --input, --reply
+  refusal    Was an operation refused, or did a program refuse this call?
+             optionally --party, or the options of a call
+  operation  Is the receipt genuine, and what was carried out?
 
 If the cluster was restored, pass the new cluster's file as --restored, to refuse what the restore
 has undone. That file is trusted, too: never take it from the receipt's sender.
@@ -14,7 +23,7 @@ has undone. That file is trusted, too: never take it from the receipt's sender.
 Bytes appear as a string if they are UTF-8, and otherwise as {"hex": "..."}.
 
 Exit status:
-  0  the receipt is genuine, and proves what you expect
+  0  the receipt is genuine, and proves what you ask
   2  wrong usage
   4  the receipt is not genuine, proves something else, or was undone by a restore
   7  a file is unreadable or of another protocol version, the receipt is for an operation that a
@@ -27,11 +36,13 @@ Exit status:
 #   2. Format       turns bytes into records, and believes none of them
 #   3. Verify       from the cluster id to "this operation had this result"
 #   4. Interpret    from the operation and its result to "these keys were changed or read"
-#   5. Expect       compares that with what the user wanted to know
-#   6. Command line
+#   5. Answer       compares that with the user's question
+#   6. Verdict      puts the answer into words
+#   7. Command line
 
 import argparse
 import datetime
+import fractions
 import functools
 import hashlib
 import itertools
@@ -39,6 +50,7 @@ import json
 import os
 import re
 import sys
+import time
 import tomllib
 from types import SimpleNamespace as Record
 
@@ -160,6 +172,10 @@ def counted(data):
 
 def listed(elements):
     return encode(len(elements), 8) + b"".join(elements)
+
+
+def optional(value, encode_value):
+    return b"\0" if value is None else b"\1" + encode_value(value)
 
 
 class Reader:
@@ -312,24 +328,116 @@ def read_member(r):
 
 
 def parse_cluster_file(text):
-    """Returns the founding members and the epoch proofs, which steps 1 and 3 authenticate."""
+    """Returns the genesis and the epoch proofs, which steps 1 and 3 authenticate."""
     try:
         tables = tomllib.loads(text)
         # Only version 1 may omit the setting.
         require_version("cluster file", tables["parameters"].get("protocol_version", 1))
         founders = [
-            Record(replica=number, name=table["name"].encode(), key=bytes.fromhex(table["key"]))
+            Record(replica=number, name=table["name"].encode(), key=parse_key(table["key"]))
             for number, table in enumerate(tables["replica"])
         ]
-        # With other lengths, different keys could have the same concatenation, and so the same id.
-        require(all(len(founder.key) == 32 for founder in founders), "a key must have 32 bytes")
+        details = H(b"quorate1 details" + encode_details(tables))
         proofs = [
             Reader(bytes.fromhex(table["proof"])).to_end(read_proof)
             for table in tables.get("epoch", [])
         ]
-    except (AttributeError, KeyError, NotProvenError, RecursionError, TypeError, ValueError) as error:
+    except (ArithmeticError, AttributeError, KeyError, NotProvenError, RecursionError, TypeError, ValueError) as error:
         raise InputError(f"the cluster file is malformed: {error!r}") from None
-    return Record(founders=founders, proofs=proofs)
+    return Record(founders=founders, details=details, is_restored="restored" in tables, proofs=proofs)
+
+
+def parse_key(text):
+    key = bytes.fromhex(text)
+    # With other lengths, different keys could have the same concatenation, and so the same id.
+    require(len(key) == 32, "a key must have 32 bytes")
+    return key
+
+
+# The parameters after `protocol_version`, in the order of their encoding, with their defaults.
+PARAMETERS = {
+    "checkpoint_interval": 128,
+    "window": 512,
+    "batch_items": 512,
+    "batch_bytes": "4MiB",
+    "bundle_operations": 256,
+    "bundle_bytes": "2MiB",
+    "client_window": 512,
+    "client_kept_bytes": "5MiB",
+    "client_sessions": 1024,
+    "result_bytes": "1600KiB",
+    "data_bytes": "2GiB",
+    "party_percent": 25,
+    "history_bytes": "512MiB",
+    "leases": 200_000,
+    "operation_work": "2s",
+    "time_tolerance": "10s",
+    "recovery_spacing": "10m",
+}
+RESERVED_PARAMETERS = 16
+MICROSECONDS = {"us": 1, "ms": 10**3, "s": 10**6, "m": 60 * 10**6, "h": 3600 * 10**6, "d": 86400 * 10**6}
+BYTES = {"": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
+
+
+def parse_quantity(text, units):
+    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([a-zA-Z]*)", text)
+    if not found or found[2] not in units:
+        raise ValueError(f"{text!a} is not a number with one of the units {', '.join(filter(None, units))}")
+    return int(fractions.Fraction(found[1]) * units[found[2]])
+
+
+def encode_details(tables):
+    """The genesis without the replicas' voting keys and names.
+
+    Only its last field matters to a verdict, because it says whether the cluster began with a
+    restore. But without the others, we could not tell whether somebody has removed that field.
+    """
+    admins = tables.get("admins", [])
+    admin_names = [admin["name"] for admin in admins]
+    clients = tables.get("client", [])
+    settings = PARAMETERS | tables["parameters"]
+    parameters = [parse_quantity(str(settings[name]), MICROSECONDS | BYTES) for name in PARAMETERS]
+    return b"".join([
+        counted(tables["name"].encode()),
+        listed([parse_key(replica["tls_key"]) for replica in tables["replica"]]),
+        listed([parse_key(client["key"]) for client in clients]),
+        listed([parse_key(client["tls_key"]) for client in clients]),
+        listed([encode_client(client, admin_names) for client in clients]),
+        listed([parse_key(admin["key"]) for admin in admins]),
+        listed([counted(name.encode()) for name in admin_names]),
+        encode(tables.get("approvals", 1 if admins else 0), 2),
+        encode(settings["protocol_version"], 2),
+        *(encode(number, 8) for number in parameters + [0] * RESERVED_PARAMETERS),
+        optional(tables.get("restored"), lambda origin: encode_origin(origin, clients)),
+    ])
+
+
+def encode_client(client, admin_names):
+    name = client["name"]
+    if len(admin_names) == 1:
+        owner = admin_names[0]
+    else:
+        owner = name if name in admin_names else None
+    return b"".join([
+        counted(name.encode()),
+        optional(owner, lambda owner: counted(owner.encode())),
+        listed([encode_right(grant) for grant in client["allow"] if grant != "none"]),
+        optional(client.get("max_rate"), lambda rate: encode(rate, 4)),
+        optional(client.get("max_bytes"), lambda size: encode(size, 8)),
+    ])
+
+
+def encode_right(grant):
+    access, _, escaped = grant.partition(":")
+    prefix = re.sub(rb"\\x(..)", lambda escape: bytes.fromhex(escape[1].decode()), escaped.encode())
+    stem = prefix.rstrip(b"\xff")
+    end = stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+    return counted(prefix) + optional(end, counted) + bytes(["r" in access, "w" in access])
+
+
+def encode_origin(origin, clients):
+    old_state = parse_key(origin["from_cluster"]) + encode(origin["seq"], 8) + parse_key(origin["base"])
+    return old_state + listed([encode(client["id"], 4) for client in clients])
 
 
 def parse_restore_point(text, cluster_id):
@@ -357,7 +465,7 @@ def verify(receipt, cluster_file, cluster_id, restore_point):
     file = Reader(receipt).to_end(read_file)
     claim = file.claim
 
-    first_epoch = derive_first_epoch(file, cluster_file.founders, cluster_id)
+    first_epoch = derive_first_epoch(file, cluster_file, cluster_id)
     epoch = follow_proofs(first_epoch, file.proofs)
     epoch_end = find_end(first_epoch, file.proofs, cluster_file.proofs)
     if epoch_end is not None:
@@ -394,18 +502,22 @@ def verify(receipt, cluster_file, cluster_id, restore_point):
         epoch=epoch.number,
         epoch_end=epoch_end,
         signers=signers,
+        is_cluster_restored=cluster_file.is_restored,
+        is_cluster_replaced=restore_point is not None,
     )
 
 
-def derive_first_epoch(file, founders, cluster_id):
+def derive_first_epoch(file, cluster_file, cluster_id):
     """Step 1. The only place where keys become trusted without a signature."""
     require(file.cluster == cluster_id, "the receipt names another cluster")
+    founders = cluster_file.founders
     keys = listed([founder.key for founder in founders])
     names = listed([counted(founder.name) for founder in founders])
     require(
-        H(b"quorate1 genesis" + keys + names + file.details) == cluster_id,
-        "the replicas in the cluster file do not lead to the cluster id: a file is forged",
+        H(b"quorate1 genesis" + keys + names + cluster_file.details) == cluster_id,
+        "the cluster file does not lead to the cluster id: it is forged, edited, or of another cluster",
     )
+    require(file.details == cluster_file.details, "the receipt has another digest of the genesis")
     return Record(number=0, id=cluster_id, members=founders, version=VERSION)
 
 
@@ -604,32 +716,46 @@ def find_outcome(operation, result):
 
 
 def interpret(operation, result):
-    """Returns the outcome, the puts and deletes that were executed, and the read, history, change request or call."""
-    outcome = find_outcome(operation, result)
-    effects = Record(outcome=outcome, changes=[], read=None, history=None, request=None, call=None, has_failed_condition=False)
+    """Returns the outcome, the puts and deletes that it shows, and the read, history, change request or call."""
+    effects = Record(
+        outcome=find_outcome(operation, result),
+        revision=None,
+        is_write=False,
+        changes=[],
+        read=None,
+        history=None,
+        request=None,
+        call=None,
+        has_failed_condition=False,
+    )
     is_refused_call = operation.startswith(CALL) and result.startswith(REFUSED_BY_PROGRAM)
     if effects.outcome in (REFUSED, UNKNOWN) and not is_refused_call:
         return effects
     try:
+        if effects.outcome == DONE:
+            effects.revision = Reader(result[4:]).u64()
         if operation.startswith(HISTORY):
             effects.history = interpret_history(operation, result)
         match Reader(operation).uint(32):
             case 0:
                 action = Reader(operation[4:]).to_end(read_action)
-                effects.changes = [action] if action.kind in ("put", "delete") else []
-                if is_plain_get(action):
-                    items = Reader(result).to_end(read_get_result)
-                    values = (item.value for item in items if item.key == action.keys.start)
+                effects.is_write = action.kind in ("put", "delete")
+                outcome = Reader(result).to_end(read_action_result) if effects.outcome == DONE else None
+                effects.changes = find_changes(action, outcome)
+                if is_plain_get(action) and outcome and outcome.kind == "get" and outcome.next is None:
+                    values = (item.value for item in outcome.items if item.key == action.keys.start)
                     effects.read = Record(key=action.keys.start, value=next(values, None))
             case 1:
                 blocks = Reader(operation[4:]).to_end(lambda r: r.list(read_block))
-                matches = Reader(result).to_end(read_transaction_result)
-                effects.has_failed_condition = not all(matches)
-                effects.changes = follow_branches(blocks, matches)
+                effects.is_write = True
+                entered = Reader(result).to_end(read_transaction_result)
+                effects.has_failed_condition = not all(block.has_matched for block in entered)
+                effects.changes = follow_branches(blocks, entered)
             case 9:
                 effects.request = Reader(result).to_end(read_consent_result)
                 # Until then, the edits are only a proposal.
                 if effects.request.status == "executed":
+                    effects.is_write = True
                     effects.changes = effects.request.edits
             case 11:
                 call = Reader(operation[4:]).to_end(read_call)
@@ -647,16 +773,19 @@ def interpret_history(operation, result):
     history.key = query.key
     history.is_latest_page = query.until == 0
     history.changes = [line for line in history.lines if not line.is_gap]
-    has_gap = len(history.changes) < len(history.lines)
-    history.is_complete = history.is_latest_page and history.next is None and not has_gap and not history.is_cluster_restored
+    history.has_gap = len(history.changes) < len(history.lines)
     return history
+
+
+def is_single(keys):
+    return keys.end == keys.start + b"\0"
 
 
 def is_plain_get(action):
     """Any other get could return an old value, or leave out a key or its value."""
     return (
         action.kind == "get"
-        and action.keys.end == action.keys.start + b"\0"
+        and is_single(action.keys)
         and action.revision == 0
         and action.limit == 0
         and action.has_values
@@ -664,19 +793,31 @@ def is_plain_get(action):
     )
 
 
-def follow_branches(blocks, matches):
-    """`matches` tells whether the conditions held, for each block that the store entered."""
+def find_changes(action, outcome):
+    """Anyone can get a receipt for deleting a key that never existed, so a deletion needs its outcome."""
+    if action.kind == "put":
+        return [action]
+    if action.kind != "delete" or outcome is None or outcome.kind != "delete":
+        return []
+    if is_single(action.keys) and outcome.count == 1:
+        return [Record(kind="delete", key=action.keys.start)]
+    return [Record(kind="delete", key=item.key) for item in outcome.previous]
+
+
+def follow_branches(blocks, entered):
+    """`entered` has an outcome for each block that the store entered, in that order."""
     changes = []
-    remaining = [Record(kind="nested", block=0)]
+    remaining = [(Record(kind="nested", block=0), None)]
     while remaining:
-        action = remaining.pop()
+        action, outcome = remaining.pop()
         if action.kind == "nested":
-            require(action.block < len(blocks) and matches, "the result does not fit")
+            require(action.block < len(blocks) and entered, "the result does not fit")
             block = blocks[action.block]
-            branch = block.then if matches.pop(0) else block.otherwise
-            remaining.extend(reversed(branch))
-        elif action.kind != "get":
-            changes.append(action)
+            executed = entered.pop(0)
+            branch = block.then if executed.has_matched else block.otherwise
+            remaining.extend(reversed(list(zip(branch, executed.outcomes))))
+        else:
+            changes += find_changes(action, outcome)
     return changes
 
 
@@ -731,38 +872,27 @@ def skip_result_head(r, outcome_tag):
     r.tag(outcome_tag)
 
 
-def read_get_result(r):
-    skip_result_head(r, outcome_tag=0)
-    items = r.list(read_item)
-    r.u64()  # count
-    require(r.opt(Reader.bytes) is None, "the result is truncated")
-    return items
+def read_action_result(r):
+    r.tag(0)
+    r.u64()  # the revision of the store
+    return read_action_outcome(r)
 
 
 def read_transaction_result(r):
     skip_result_head(r, outcome_tag=3)
-    return r.list(read_has_matched)
+    return r.list(lambda r: Record(has_matched=r.flag(), outcomes=r.list(read_action_outcome)))
 
 
-def read_has_matched(r):
-    has_matched = r.flag()
-    r.list(skip_action_outcome)
-    return has_matched
-
-
-def skip_action_outcome(r):
+def read_action_outcome(r):
     match r.tag(0, 1, 2, 4):
         case 0:
-            r.list(read_item)
-            r.u64()
-            r.opt(Reader.bytes)
+            return Record(kind="get", items=r.list(read_item), count=r.u64(), next=r.opt(Reader.bytes))
         case 1:
-            r.opt(read_item)
+            return Record(kind="put", previous=r.opt(read_item))
         case 2:
-            r.u64()
-            r.list(read_item)
+            return Record(kind="delete", count=r.u64(), previous=r.list(read_item))
         case 4:
-            r.uint(32)
+            return Record(kind="nested", place=r.uint(32))
 
 
 def read_item(r):
@@ -787,7 +917,7 @@ def read_consent_result(r):
         status=STATUSES[r.tag(*range(len(STATUSES)))],
     )
     request.revision = r.u64() if request.status == "executed" else None
-    request.consents = r.list(lambda r: Record(party=r.bytes(), client=r.uint(32), seq=r.u64()))
+    request.consents = r.list(lambda r: Record(party=read_name(r), client=r.uint(32), seq=r.u64()))
     request.withdrawn = r.list(Reader.bytes)
     request.edits = r.list(read_edit)
     return request
@@ -815,7 +945,7 @@ def read_edit(r):
     value = r.opt(Reader.bytes)
     r.opt(Reader.u64)  # the revision that it replaces
     if value is None:
-        return Record(kind="delete", keys=Record(start=key, end=key + b"\0"))
+        return Record(kind="delete", key=key)
     return Record(kind="put", key=key, value=value, lease=0)
 
 
@@ -855,234 +985,420 @@ def read_name(r):
     return name.decode()
 
 
-# 5. Expect
+# 5. Answer
+#
+# The question alone selects the rule. Each function returns the change that the answer is about, if any.
 
-RESTORED_CHANGE = " It is from before a RESTORE, so only this cluster's founders vouch for it."
-RESTORED_CLUSTER = " The cluster began with a RESTORE, so only its founders vouch for earlier changes, and some may be lost."
+
+def answer(proven, effects, question):
+    require(effects.outcome != UNKNOWN, "the receipt does not show whether the operation was carried out or refused")
+    change = RULES[question.kind](proven, effects, question)
+    if question.max_age is not None:
+        age = time.time_ns() // 1000 - proven.claim.time
+        made = f"the receipt was made at {show_second(proven.claim.time)}, which is"
+        require(age <= question.max_age, f"{made} too long ago: ask for a new one")
+        require(-age <= question.max_age, f"{made} in the future: check this computer's clock")
+    return change
 
 
-def require_expected(effects, client, expected):
-    """`expected` has `is_refusal`, `is_read`, `key`, `revision`, `value`, `consent` and `call`.
+def require_kind(is_right_kind, effects, needed):
+    require(is_right_kind, f"the receipt is for {name_kind(effects)}, but this question needs {needed}")
 
-    A key without a value is absent.
-    """
-    require(effects.outcome != UNKNOWN, "the result does not show whether the operation was done")
-    if expected.is_refusal:
-        require(effects.outcome == REFUSED, "the operation was not refused")
-        if expected.call is not None:
-            require(effects.call, "the receipt shows no call that a program has refused by its own rules")
-            require_call(effects.call, expected.call)
-        return
-    require(effects.outcome != REFUSED, "the operation was REFUSED; see --expect-refusal")
-    if expected.call is not None:
-        require_call(effects.call, expected.call)
-    if expected.key is None:
-        return
+
+def name_kind(effects):
+    if effects.outcome == REFUSED:
+        return "a call that its program REFUSED" if effects.call else "an operation that was REFUSED"
+    if effects.call:
+        return "a call that its program accepted"
     if effects.history:
-        require_in_history(effects.history, expected)
-        return
-    require(expected.revision is None, "a revision was expected, but the receipt is not for the history of a key")
-    if expected.is_read:
-        require(effects.read, "the receipt is not for a plain get of the latest value of one key")
-        require(effects.read.key == expected.key, "the receipt is for a read of another key")
-        require(effects.read.value == expected.value, "the read shows that the key was not as expected")
-        return
-
-    require(not effects.read, "the receipt is for a read, which shows no change; see --expect-read")
-    require(not effects.call, "the receipt is for a call of a program, and shows no keys; see --expect-call")
+        return "the history of a key"
+    if effects.read:
+        return "a get"
     if effects.request:
-        status = effects.request.status
-        require(status == "executed", f"the change request was NOT executed: it is {status}")
-    changes = [change for change in effects.changes if covers(change, expected.key)]
-    require(changes, "the receipt shows no change of the expected key")
-    for change in changes:
-        if expected.value is None:
-            require(change.kind == "delete", "the key was written, and not deleted")
-        else:
-            require(change.kind == "put", "the key was deleted")
-            require(change.value == expected.value, "the receipt does not show the expected value")
-
-    for party in expected.consent or []:
-        require(effects.request, f'the client "{client}" made the change ALONE, without a change request')
-        has_consented = party in find_consenting_parties(effects.request)
-        require(has_consented, f'the change was made WITHOUT the consent of "{party}"')
+        return f"a change request that was {'executed at some time' if effects.is_write else 'NOT executed'}"
+    return "a write or a transaction at some time" if effects.is_write else "another kind of operation"
 
 
-def require_in_history(history, expected):
-    """The sender chose the page, and may show a change that was undone. So the default is the present state."""
-    require(history.key == expected.key, "the receipt is for a read of another key")
-    missing = f"this page of the history shows no change at revision {expected.revision}"
-    different = "the key was changed, but the receipt does not show the expected change"
-    if expected.revision is None:
-        missing = "this page of the history does not show which change was the key's last; see --expect-revision"
-        different = "the history shows that the key's present state is NOT the expected one; see --expect-revision"
-        require((expected.value is None) == (history.present is None), different)
-        if expected.value is None and not expected.consent:
-            return
-
-    change = find_change(history, expected.revision)
-    require(change, missing)
-    if expected.value is None:
-        require(change.value is None, different)
-    else:
-        require(change.value and change.value.digest == H(expected.value), different)
-    unknown = (
-        "the consent to the change is UNKNOWN: it is from before the switch to protocol version 4, "
-        "or it had fewer than two consents and is compacted; "
-        "ask for the receipt of its last approval, or let the parties consent to it again"
-    )
-    for party in expected.consent or []:
-        require(change.cause != "unknown", unknown)
-        require(party in change.parties, f'the change shows NO consent of "{party}". {tell_who_agreed(change)}')
+def require_key(key, question):
+    require(key == question.key, "the receipt is about another key than the one that you asked about")
 
 
-def find_change(history, revision):
-    """The change at a revision, or else the one that has led to the key's present state."""
-    if revision is None:
-        revision = history.present
-    if revision is not None:
-        return next((change for change in history.changes if change.revision == revision), None)
+def answer_state(proven, effects, question):
+    other_state = "the receipt shows that the key was NOT in the state that you asked about"
+    names_parties = question.consent or question.party
+    history = effects.history
+    if names_parties:
+        require_kind(history, effects, "a receipt of 'quorate history KEY'")
+    needed = "a receipt of 'quorate history KEY', or of 'quorate get KEY' without further options"
+    require_kind(history or effects.read, effects, needed)
+    if effects.read:
+        require_key(effects.read.key, question)
+        require(effects.read.value == question.value, other_state)
+        return None
+
+    require_key(history.key, question)
+    require((history.present is None) == question.absent, other_state)
+    last = find_last_change(history)
+    if last is None:
+        require(question.absent and not names_parties, "the history does not show how the key got into this state")
+        return None
+    require(has_value(last, question.value), other_state)
+    require_parties(last, question)
+    return last
+
+
+def find_last_change(history):
+    """The change that has led to the key's present state, if this page shows it."""
+    if history.present is not None:
+        return next((change for change in history.changes if change.revision == history.present), None)
     # After a deletion, a gap or a later page may hide that the key came back for a while.
     if history.is_latest_page and history.lines and not history.lines[0].is_gap:
         return history.lines[0]
     return None
 
 
-def require_call(call, expected):
-    """A field of `expected` that is None may have any value."""
-    require(call and call.party, "the receipt shows no call that a program has accepted")
-    for field, value in vars(expected).items():
-        is_expected = value is None or value == getattr(call, field)
-        require(is_expected, f"the receipt is for a call with another {field} than the expected one")
+def has_value(change, value):
+    if value is None:
+        return change.value is None
+    return change.value is not None and change.value.digest == H(value)
 
 
-def find_consenting_parties(request):
-    return [consent.party.decode(errors="replace") for consent in request.consents]
-
-
-def find_verdict(effects, client, time, expected):
-    """The first line of the binary's output, for a receipt that meets the expectation."""
-    if expected.call is not None and expected.is_refusal:
-        return "The receipt is valid, and proves that the program REFUSED the expected call."
-    if expected.call is not None:
-        return "The receipt is valid, and proves the expected call."
-    if effects.history and expected.key is None:
-        return find_verdict_on_page(effects.history, time)
+def answer_change(proven, effects, question):
+    needed = "the receipt of the write or of the last approval, or one of 'quorate history KEY'"
+    require_kind(effects.history or effects.is_write, effects, needed)
     if effects.history:
-        return find_verdict_on_recorded_change(effects.history, time, expected.revision)
-    if expected.is_read:
-        return f"The receipt is valid, and proves the expected read AS OF {show_time_in_verdict(time)}."
-    if expected.key is not None:
-        proves = "The receipt is valid, and proves the expected change."
-        if not effects.request:
-            return f'{proves} The client "{client}" made it ALONE.'
-        parties = ", ".join(f'"{party}"' for party in find_consenting_parties(effects.request))
-        return f"{proves} It has the consent of {parties}."
-    if effects.outcome == REFUSED:
-        return "The receipt proves that the operation was REFUSED."
+        require_key(effects.history.key, question)
+        candidates = [change for change in effects.history.changes if has_value(change, question.value)]
+    else:
+        candidates = [find_circumstances(proven.claim, effects)] if makes_change(effects, question) else []
+    candidates = [change for change in candidates if question.revision in (None, change.revision)]
+
+    # The key may have had the value several times. The latest change that meets the question counts.
+    errors = []
+    for change in candidates:
+        try:
+            require_parties(change, question)
+            return change
+        except NotProvenError as error:
+            errors.append(error)
+    raise errors[0] if errors else NotProvenError("the receipt shows no such change of the key")
+
+
+def makes_change(effects, question):
+    """Whether the operation gave the key the expected value, and did nothing else to it."""
+    match [change for change in effects.changes if change.key == question.key]:
+        case [change] if question.absent:
+            return change.kind == "delete"
+        case [change]:
+            return change.kind == "put" and change.value == question.value
+    return False
+
+
+def find_circumstances(claim, effects):
+    """When and how an operation made its changes, in the form of a line of a history."""
+    sender = find_sender(claim)
+    request = effects.request
+    if not request:
+        return Record(revision=effects.revision, time=claim.time, author=sender, cause="alone", parties=[])
+    parties = [consent.party for consent in request.consents]
+    is_by_sender = has_executed(claim, request)
+    return Record(
+        revision=request.revision,
+        time=claim.time if is_by_sender else None,
+        author=Record(name=sender.name if is_by_sender else None, party=parties[-1] if parties else None),
+        cause="consent",
+        parties=parties,
+    )
+
+
+def find_sender(claim):
+    return Record(name=unpad_name(claim.client_name), party=unpad_name(claim.party))
+
+
+def has_executed(claim, request):
+    """Showing or approving an executed request has the same result, so anyone can get that with a later time."""
+    return any(last.client == claim.client and last.seq == claim.seq for last in request.consents[-1:])
+
+
+def require_parties(change, question):
+    for party in question.consent or []:
+        unknown = (
+            "the consent to the change is UNKNOWN, because it is from before the switch to protocol version 4, "
+            "or had fewer than two consents and is compacted: ask for a ledger, or let the parties consent to it again"
+        )
+        require(change.cause != "unknown", unknown)
+        require(party in change.parties, f"the change was made WITHOUT the consent of {party}: it was made {tell_how(change)}")
+    require_party(change.author and change.author.party, question.party)
+
+
+def require_party(found, expected):
+    if expected is not None:
+        require(found, f"the receipt shows no party as the author, so it cannot prove that it was {expected}")
+        require(found == expected, f"the receipt shows the party {found} as the author, and NOT {expected}")
+
+
+def answer_history(proven, effects, question):
+    require_kind(effects.history, effects, "a receipt of 'quorate history KEY'")
+    require_key(effects.history.key, question)
+    # The sender has chosen the page, and could leave out the changes that it dislikes.
+    is_only_page = effects.history.is_latest_page and effects.history.next is None
+    require(is_only_page, "the receipt shows only a part of the key's history")
+
+
+def answer_call(proven, effects, question):
+    is_accepted = effects.call and effects.outcome != REFUSED
+    require_kind(is_accepted, effects, "the receipt of a call that its program accepted")
+    require_call(effects.call, question)
+
+
+def answer_refusal(proven, effects, question):
+    is_refused = effects.outcome == REFUSED
+    if question.prefix is None:
+        require_kind(is_refused, effects, "the receipt of an operation that was refused")
+        require_party(unpad_name(proven.claim.party), question.party)
+    else:
+        require_kind(is_refused and effects.call, effects, "the receipt of a call that its program refused")
+        require_call(effects.call, question)
+
+
+def require_call(call, question):
+    found = {"prefix": call.prefix, "code": call.code, "party": call.party, "input": call.input, "reply": call.output}
+    for field, value in found.items():
+        is_as_asked = getattr(question, field) in (None, value)
+        require(is_as_asked, f"the receipt is for a call with another {field} than the one that you asked about")
+
+
+def answer_operation(proven, effects, question):
+    needed = "one that was carried out; to read a refusal, ask the question 'refusal'"
+    require_kind(effects.outcome != REFUSED, effects, needed)
+
+
+RULES = {
+    "state": answer_state,
+    "change": answer_change,
+    "history": answer_history,
+    "call": answer_call,
+    "refusal": answer_refusal,
+    "operation": answer_operation,
+}
+
+
+# 6. Verdict
+#
+# The sentences are those of `quorate receipt verify`.
+
+RESTORED_CLUSTER = "According to a restored cluster, whose first state only its founders vouch for,"
+MAX_QUOTED_BYTES = 64
+
+
+def tell_answer(proven, effects, question, change):
+    at = show_second(proven.claim.time)
+    sender = tell_author(find_sender(proven.claim))
+    call = effects.call
+    match question.kind:
+        case "state":
+            sentence = tell_state(question, change, at)
+        case "change":
+            sentence = tell_change(question, change, effects.history, at)
+        case "history":
+            sentence = tell_history(effects.history, at)
+        case "call":
+            accepted = f"accepted the call {quote(call.input)} from {sender} at {at}"
+            sentence = f"the program at {quote(call.prefix)} {accepted}, and replied {quote(call.output)}."
+        case "refusal" if question.prefix is not None:
+            refused = f"REFUSED the call {quote(call.input)} from {sender} at {at}"
+            sentence = f"the program at {quote(call.prefix)} {refused}, with the reason {quote(call.output)}."
+        case "refusal":
+            sentence = f"the cluster REFUSED an operation of {sender} at {at}."
+        case "operation":
+            did = f"read a history of the key {quote(effects.history.key)}" if effects.history else "sent an operation"
+            sentence = f"the receipt is genuine: {sender} {did} at {at}{tell_exception(effects)}."
+    if proven.is_cluster_restored:
+        return f"{RESTORED_CLUSTER} {sentence}"
+    return sentence[0].upper() + sentence[1:]
+
+
+def tell_state(question, change, at):
+    if question.absent:
+        how = f", having been deleted {tell_how(change)}" if change else ""
+        return f"the key {quote(question.key)} did not exist at {at}{how}."
+    how = f", written {tell_how(change)}" if change else ""
+    return f"the key {quote(question.key)} held {quote(question.value)} at {at}{how}."
+
+
+def tell_change(question, change, history, at):
+    what = "deleted" if question.absent else f"set to {quote(question.value)}"
+    when = "an unknown time" if change.time is None else show_second(change.time)
+    if history is None:
+        fate = "but may have changed since"
+    elif history.present is None:
+        fate = f"and did not exist at {at}" if question.absent else f"but had been DELETED by {at}"
+    elif question.absent:
+        fate = f"but EXISTED again at {at}"
+    elif history.present == change.revision:
+        fate = f"and still had it at {at}"
+    else:
+        fate = f"but had been CHANGED again by {at}"
+    return f"the key {quote(question.key)} was {what} at {when} {tell_how(change)}, {fate}."
+
+
+def tell_history(history, at):
+    changes = "1 change" if len(history.changes) == 1 else f"{len(history.changes)} changes"
+    if is_complete(history):
+        return f"the whole history of the key {quote(history.key)} up to {at} has {changes}."
+    return f"the history of the key {quote(history.key)} up to {at} has {changes} on record, and gaps that may hide others."
+
+
+def is_complete(history):
+    return history.is_latest_page and history.next is None and not history.has_gap and not history.is_cluster_restored
+
+
+def tell_exception(effects):
     if effects.outcome == DONE_WITHOUT_RESULT:
-        return "The receipt is valid, but the result was too large to be kept."
+        return ", but its result was too large to be kept"
     if effects.request and effects.request.status != "executed":
-        return "The receipt is valid, but its change request was NOT executed."
+        return ", but its change request was NOT executed"
     if effects.has_failed_condition:
-        return "The receipt is valid, but a condition of its transaction FAILED."
-    return "The receipt is valid."
+        return ", but a condition of its transaction FAILED"
+    return ""
 
 
-def find_verdict_on_page(history, time):
-    extent = "and shows the key's whole" if history.is_complete else "but shows only a PART of the key's"
-    verdict = f"The receipt is valid, {extent} history AS OF {show_time_in_verdict(time)}."
-    if history.is_cluster_restored:
-        verdict += RESTORED_CLUSTER
-    return verdict
-
-
-def find_verdict_on_recorded_change(history, time, revision):
-    as_of = f"AS OF {show_time_in_verdict(time)}"
-    subject = f"state {as_of}" if revision is None else f"change at revision {revision}"
-    verdict = f"The receipt is valid, and proves the expected {subject}."
-    if change := find_change(history, revision):
-        verdict += f" {tell_who_agreed(change)}"
-        if change.is_restored:
-            verdict += RESTORED_CHANGE
-    elif history.is_cluster_restored:
-        verdict += RESTORED_CLUSTER
-
-    if revision is None:
-        return verdict
-    if history.present is None:
-        return f"{verdict} {as_of}, the key is ABSENT."
-    if history.present == revision:
-        return f"{verdict} {as_of}, the key still has that value."
-    return f"{verdict} {as_of}, the key has a LATER value, of revision {history.present}."
-
-
-def tell_who_agreed(change):
-    author = change.author.name if change.author else ""
-    parties = ", ".join(f'"{party}"' for party in change.parties)
+def tell_how(change):
+    author = tell_author(change.author)
     return {
-        "unknown": "Its time and its consent are UNKNOWN.",
-        "alone": f'The client "{author}" made it ALONE.',
-        "consent": f"It has the consent of {parties}.",
-        "program": f'A program made it for the client "{author}".',
-        "amendment": "Administrators made it, as an amendment.",
-        "expiry": "The key's lease has expired.",
-        "revocation": f"""The client "{author}" revoked the key's lease.""",
+        "consent": f"with the consent of {tell_parties(change.parties)}",
+        "alone": f"by {author} ALONE",
+        "unknown": f"by {author} with UNKNOWN consent",
+        "program": f"by a program that {author} called",
+        "amendment": f"by the administrators in the name of {author}",
+        "expiry": "by the expiry of its lease",
+        "revocation": f"by {author} revoking its lease",
     }[change.cause]
 
 
-def covers(change, key):
-    if change.kind == "put":
-        return change.key == key
-    return change.keys.start <= key and (change.keys.end is None or key < change.keys.end)
+def tell_author(author):
+    """The party comes first, because a party can give its clients misleading names."""
+    if author is None:
+        return "an unknown party"
+    party = f"the party {author.party}" if author.party else "no party"
+    return f'{party} (client "{author.name}")' if author.name else party
 
 
-# 6. Command line
+def tell_parties(parties):
+    match parties:
+        case []:
+            return "no party"
+        case [only]:
+            return f"only {only}"
+    return f"{', '.join(parties[:-1])} and {parties[-1]}"
 
-MAX_FILE_BYTES = 64 << 20
+
+def quote(data):
+    """Quotes in ASCII, so that look-alike letters differ."""
+    escaped = data[:MAX_QUOTED_BYTES].decode("latin-1").encode("unicode_escape").decode()
+    escaped = escaped.replace('"', '\\"').replace("'", "\\'")
+    cut = f"... ({len(data)} bytes)" if len(data) > MAX_QUOTED_BYTES else ""
+    return f'"{escaped}"{cut}'
 
 
-def judge(receipt, cluster_text, cluster_id, restore_point, expected):
-    """Returns the facts to print. Raises NotProvenError or InputError."""
+def list_unproven(proven, effects, question, change):
+    """Yields what a reader must not conclude from the answer, each with what to do about it."""
+    history = effects.history
+    if proven.is_cluster_restored:
+        yield "restore", (
+            "Any value, consent or client may come from the restored state, even if nothing marks it, and the old cluster's "
+            "last changes may be lost. Ask the parties whether each has rebuilt that state itself, or check the old cluster's ledger."
+        )
+    match question.kind:
+        case "state" | "history" if question.max_age is None:
+            yield "current_state", (
+                "You set no maximum age, so a receipt from before a later change passes, too. "
+                "To learn about the present, set one and ask for a new receipt."
+            )
+        case "state" | "history":
+            yield "current_state", "The key may have changed since the time above."
+        case "change":
+            yield "current_state", (
+                "This change passes even if a later one has undone it. "
+                "To learn what the key holds now, ask the question 'state' of a new receipt."
+            )
+        case "call":
+            yield "changed_keys", "The receipt does not show which keys the program has changed. A ledger does."
+        case "refusal" | "operation" if question.prefix is None:
+            yield "relevance", (
+                "The receipt of any such operation passes, so read below which one this is. "
+                "To check a key or a call, ask a more specific question."
+            )
+    is_executed = effects.request and effects.request.status == "executed"
+    if is_executed or (history and any(line.parties for line in history.changes)):
+        yield "signatures_of_the_parties", (
+            "The replicas that are named below attest the consent. Only a ledger has the consenting parties' own signatures, "
+            "so ask for one if you suspect that a quorum of the replicas has conspired."
+        )
+    if history and history.has_gap and change is None:
+        yield "gaps", (
+            "A gap may hide changes that fewer than two parties consented to, "
+            "and any change from before protocol version 4. A ledger shows them."
+        )
+    if proven.is_cluster_replaced:
+        yield "successor", (
+            "A restored cluster has replaced this one, and has kept this operation. "
+            "For anything later, ask for a receipt of the restored cluster."
+        )
+    if proven.epoch_end is None:
+        yield "later_epochs", (
+            "If the replicas have changed their keys since your cluster file was written, a quorum that kept its old keys "
+            "could have signed this. So use a current cluster file, from a party that you rely on."
+        )
+    else:
+        yield "time_of_signing", (
+            "The epoch of these signatures has ended, which is normal after any change of keys or members. They were made "
+            "before that end unless a quorum kept its old keys. To rule that out, ask for a new file, or for a ledger that "
+            "reaches into the current epoch."
+        )
+
+
+def judge(receipt, cluster_text, cluster_id, restore_point, question):
+    """Returns the verdict to print. Raises NotProvenError or InputError."""
     proven = verify(receipt, parse_cluster_file(cluster_text), cluster_id, restore_point)
+    claim = proven.claim
     effects = interpret(proven.operation, proven.result)
-    client = unpad_name(proven.claim.client_name)
-    if effects.call:
-        effects.call.party = unpad_name(proven.claim.party)
-    require_expected(effects, client, expected)
-    verdict = find_verdict(effects, client, proven.claim.time, expected)
-    if proven.epoch_end is not None:
-        verdict += " Its epoch has ENDED, so replicas that kept their keys could have forged it."
-    sender = {"client": proven.claim.client, "client_name": client, "party": unpad_name(proven.claim.party)}
+    party = unpad_name(claim.party)
+    if effects.call and party:
+        effects.call.party = party
+    else:
+        # Only the client of a party can call a program.
+        effects.call = None
     if effects.history:
-        # A script that checks who wrote a value must not find the history's reader in that place.
+        # The page's own flag depends on the restored data, whose author could clear it.
+        effects.history.is_cluster_restored |= proven.is_cluster_restored
+    change = answer(proven, effects, question)
+
+    sender = {"client": claim.client, "client_name": unpad_name(claim.client_name), "party": party}
+    is_executed = effects.request and effects.request.status == "executed"
+    if effects.history or (is_executed and not has_executed(claim, effects.request)):
+        # A script that checks who wrote a value must not find a reader in that place.
         sender = {"read_by": sender}
     return {
-        "verdict": verdict,
+        "verdict": tell_answer(proven, effects, question, change),
+        "not_proven": dict(list_unproven(proven, effects, question, change)),
+        "change": change and show_circumstances(change),
         "cluster": cluster_id.hex(),
+        "is_cluster_restored": proven.is_cluster_restored,
         **sender,
-        "seq": proven.claim.seq,
-        "time": show_time(proven.claim.time),
+        "seq": claim.seq,
+        "time": show_time(claim.time),
         "epoch": proven.epoch,
         "epoch_ended_at_seq": proven.epoch_end,
-        "signed_by": [show(signer.name) for signer in proven.signers],
+        "attested_by_replicas": [show(signer.name) for signer in proven.signers],
         "change_request": effects.request and show_request(effects.request),
         "call": effects.call and show_call(effects.call, effects.outcome),
         "read": effects.read and {"key": show(effects.read.key), "value": show(effects.read.value)},
         "history": effects.history and show_history(effects.history),
         "changes": [show_change(change) for change in effects.changes],
-        "warnings": list(find_warnings(proven, expected)),
         "operation_hex": proven.operation.hex(),
         "result_hex": proven.result.hex(),
     }
-
-
-def find_warnings(proven, expected):
-    if expected.key is None and expected.call is None and not expected.is_refusal:
-        yield "no key was expected: only what is listed in 'changes' or 'history' is proven to be written"
-    if proven.epoch_end is None:
-        danger = "a quorum that kept its keys could have signed this receipt later"
-        yield f"if epoch {proven.epoch} has ended and the cluster file omits that, {danger}"
 
 
 def show(data):
@@ -1102,25 +1418,35 @@ def show_time(microseconds):
     return f"{'+' if year > 9999 else ''}{year}-{time:%m-%dT%H:%M:%S.%f}Z"
 
 
-def show_time_in_verdict(microseconds):
-    text = show_time(microseconds)
-    return f"@{microseconds}" if text.startswith("+") else text.replace(".000000", "")
+def show_second(microseconds):
+    rounded = microseconds - microseconds % 10**6
+    text = show_time(rounded)
+    return f"@{rounded}" if text.startswith("+") else text.replace(".000000", "")
 
 
 def show_change(change):
     if change.kind == "put":
         # None stands for a value or a lease that the put has kept.
         return {"put": show(change.key), "value": show(change.value), "lease": change.lease}
-    if change.keys.end == change.keys.start + b"\0":
-        return {"delete": show(change.keys.start)}
-    return {"delete_from": show(change.keys.start), "until_excluding": show(change.keys.end)}
+    return {"delete": show(change.key)}
+
+
+def show_circumstances(change):
+    return {
+        "revision": change.revision,
+        "time": None if change.time is None else show_time(change.time),
+        "party": change.author and change.author.party,
+        "client_name": change.author and change.author.name,
+        "cause": change.cause,
+        "consent": change.parties or None,
+    }
 
 
 def show_history(history):
     return {
         "key": show(history.key),
         "present_revision": history.present,
-        "is_complete": history.is_complete,
+        "is_complete": is_complete(history),
         "is_cluster_restored": history.is_cluster_restored,
         "lines": [show_history_line(line) for line in history.lines],
         "omitted_through_revision": history.next,
@@ -1132,12 +1458,7 @@ def show_history_line(line):
         return {"type": "gap", "first_revision": line.first, "last_revision": line.last}
     return {
         "type": "put" if line.value else "delete",
-        "revision": line.revision,
-        "time": None if line.time is None else show_time(line.time),
-        "client_name": line.author and line.author.name,
-        "party": line.author and line.author.party,
-        "cause": line.cause,
-        "consent": line.parties or None,
+        **show_circumstances(line),
         "value": line.value and show(line.value.bytes),
         "sha256": line.value and line.value.digest.hex(),
         "is_restored": line.is_restored,
@@ -1161,10 +1482,30 @@ def show_request(request):
         "prefix": show(request.prefix),
         "needed": request.needed,
         "parties": [show(party) for party in request.parties],
-        "consents": [show(consent.party) for consent in request.consents],
+        "consents": [consent.party for consent in request.consents],
         "withdrawn": [show(party) for party in request.withdrawn],
         "proposed_edits": [show_change(edit) for edit in request.edits],
     }
+
+
+# 7. Command line
+
+MAX_FILE_BYTES = 64 << 20
+
+# For each question, the options that it needs, and the others that it can check.
+OPTIONS = {
+    "state": (["key"], ["value", "absent", "consent", "party", "max_age"]),
+    "change": (["key"], ["value", "absent", "consent", "party", "revision"]),
+    "history": (["key"], ["max_age"]),
+    "call": (["prefix"], ["code", "party", "input", "reply"]),
+    "refusal": ([], ["prefix", "code", "party", "input", "reply"]),
+    "operation": ([], []),
+}
+
+REPLACED_OPTIONS = (
+    "the --expect options were replaced, because the receipt decided what they meant. Add --question state for what a "
+    "key holds, or --question change for what it was once set to, and drop 'expect-' from the other options; see --help"
+)
 
 
 def load(path):
@@ -1196,6 +1537,13 @@ def parse_revision(text):
     return int(text)
 
 
+def parse_duration(text):
+    try:
+        return parse_quantity(text, MICROSECONDS)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(error) from None
+
+
 def parse_party(text):
     if not re.fullmatch(r"[a-z][a-z0-9-]{0,31}", text):
         raise argparse.ArgumentTypeError("the name of a party has lowercase letters, digits and '-'")
@@ -1207,7 +1555,7 @@ def parse_parties(text):
 
 
 def require_unambiguous(parser, arguments):
-    """argparse would drop the first of two expectations, and exit with 0 for a file named -h."""
+    """argparse would drop the first of two equal options, and exit with 0 for a file named -h."""
     if arguments in (["-h"], ["--help"]):
         return
     seen = set()
@@ -1215,7 +1563,9 @@ def require_unambiguous(parser, arguments):
         if argument == "-" or not argument.startswith("-"):
             continue
         option, _, value = argument.partition("=")
-        if not re.fullmatch(r"--(cluster|expect|restored)[a-z-]*", option):
+        if option.startswith("--expect-"):
+            parser.error(REPLACED_OPTIONS)
+        if option == "--help" or not re.fullmatch(r"--[a-z-]+", option):
             advice = "pass --help alone, a file as ./NAME, and a value as --OPTION=VALUE"
             parser.error(f"unexpected argument {argument!a}: {advice}")
         if option in seen:
@@ -1235,43 +1585,45 @@ def parse_arguments(arguments):
     parser.add_argument("--cluster", metavar="FILE", required=True, help="a current cluster.toml")
     parser.add_argument("--cluster-id", metavar="ID", required=True, type=parse_digest)
     parser.add_argument("--restored", metavar="FILE", help="the parties' cluster.toml after a restore")
+    parser.add_argument("--question", dest="kind", required=True, choices=OPTIONS)
 
-    subject = parser.add_mutually_exclusive_group()
-    subject.add_argument("--expect-key", dest="key", metavar="KEY", type=os.fsencode)
-    subject.add_argument("--expect-key-hex", dest="key", metavar="HEX", type=parse_hex)
-    parser.add_argument("--expect-refusal", dest="is_refusal", action="store_true")
-    subject.add_argument("--expect-call", dest="prefix", metavar="PREFIX", type=os.fsencode)
-
-    change = parser.add_mutually_exclusive_group()
-    change.add_argument("--expect-value", dest="value", metavar="VALUE", type=os.fsencode)
-    change.add_argument("--expect-value-file", dest="value", metavar="FILE", type=load)
-    change.add_argument("--expect-absent", dest="is_absent", action="store_true")
-
-    kind = parser.add_mutually_exclusive_group()
-    kind.add_argument("--expect-read", dest="is_read", action="store_true")
-    kind.add_argument("--expect-consent", dest="consent", metavar="PARTIES", type=parse_parties)
-    parser.add_argument("--expect-revision", dest="revision", metavar="REVISION", type=parse_revision)
-
-    parser.add_argument("--expect-code", dest="code", metavar="SHA256", type=parse_digest)
-    parser.add_argument("--expect-party", dest="party", metavar="PARTY", type=parse_party)
-    parser.add_argument("--expect-input", dest="input", metavar="INPUT", type=os.fsencode)
-    parser.add_argument("--expect-output", dest="output", metavar="OUTPUT", type=os.fsencode)
+    key = parser.add_mutually_exclusive_group()
+    key.add_argument("--key", type=os.fsencode)
+    key.add_argument("--key-hex", dest="key", metavar="HEX", type=parse_hex)
+    value = parser.add_mutually_exclusive_group()
+    value.add_argument("--value", type=os.fsencode)
+    value.add_argument("--value-file", dest="value", metavar="FILE", type=load)
+    value.add_argument("--absent", action="store_true")
+    parser.add_argument("--consent", metavar="PARTIES", type=parse_parties)
+    parser.add_argument("--party", type=parse_party)
+    parser.add_argument("--max-age", metavar="DURATION", type=parse_duration)
+    parser.add_argument("--revision", type=parse_revision)
+    parser.add_argument("--prefix", type=os.fsencode)
+    parser.add_argument("--code", metavar="SHA256", type=parse_digest)
+    parser.add_argument("--input", type=os.fsencode)
+    parser.add_argument("--reply", type=os.fsencode)
 
     require_unambiguous(parser, arguments)
     options, unexpected = parser.parse_known_args(arguments)
     if unexpected:
         parser.error(f"unexpected argument {unexpected[0]!a}")
-    has_key = options.key is not None
-    has_change = options.value is not None or options.is_absent
-    if has_key != has_change or (has_key and options.is_refusal) or ((options.consent or options.is_read) and not has_key):
-        parser.error("expect a key with a value, a key that is absent, or only a refusal")
-    if options.revision is not None and (options.is_read or not has_key):
-        parser.error("a revision names one change in a history: expect a key with it, and no read")
-    call = {field: getattr(options, field) for field in ["prefix", "code", "party", "input", "output"]}
-    if options.prefix is None and any(value is not None for value in call.values()):
-        parser.error("name the prefix of the expected call with --expect-call")
-    options.call = None if options.prefix is None else Record(**call)
+    require_one_question(parser, options)
     return options
+
+
+def require_one_question(parser, options):
+    """An option that was ignored would let the user believe that it had been checked."""
+    names = {name for needed, others in OPTIONS.values() for name in needed + others}
+    given = {name for name in names if getattr(options, name) is not None and getattr(options, name) is not False}
+    needed, others = OPTIONS[options.kind]
+    if given & {"code", "input", "reply"} and options.kind == "refusal":
+        needed = ["prefix"]
+    for name in sorted(set(needed) - given):
+        parser.error(f"the question '{options.kind}' needs --{name}")
+    for name in sorted(given - set(needed + others)):
+        parser.error(f"the question '{options.kind}' cannot check --{name.replace('_', '-')}")
+    if "value" in others and not given & {"value", "absent"}:
+        parser.error(f"the question '{options.kind}' needs either --value or --absent")
 
 
 def main(arguments):
@@ -1283,7 +1635,7 @@ def main(arguments):
         if options.restored is not None:
             restored_text = load(options.restored).decode(errors="replace")
             restore_point = parse_restore_point(restored_text, options.cluster_id)
-        facts = judge(receipt, cluster_text, options.cluster_id, restore_point, expected=options)
+        facts = judge(receipt, cluster_text, options.cluster_id, restore_point, question=options)
     except InputError as error:
         print(error, file=sys.stderr)
         return 7

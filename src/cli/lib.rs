@@ -65,7 +65,6 @@ pub mod internal {
 #[cfg(doctest)]
 mod guides {
     #[doc = include_str!("../../docs/reference/store.md")]
-    #[doc = include_str!("../../docs/guides/receipts.md")]
     struct Store;
     #[doc = include_str!("../../docs/guides/service.md")]
     struct Service;

@@ -4,7 +4,8 @@
 Usage: tests/external/receipts.py [BINARY]      target/debug/quorate by default
 
 A cluster on loopback signs a receipt of each kind of operation. Both verifiers judge these under
-true and false expectations, then forgeries of them, and then randomly damaged fixtures.
+true and false claims, then forgeries of them, and then randomly damaged fixtures. questions.py
+asks every question of every kind of receipt.
 """
 
 import base64
@@ -35,7 +36,9 @@ from tutorial import reserve_port  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "target/debug/quorate").resolve()
-FACTS = ["verdict", "client", "client_name", "party", "seq", "cluster"]
+FACTS = ["verdict", "not_proven", "client", "client_name", "party", "seq", "cluster", "is_cluster_restored"]
+ANY = "--question operation"
+REFUSAL = "--question refusal"
 FLIPS = 150
 VOTE_BYTES = 66
 # Only a broken cluster takes this long.
@@ -63,7 +66,7 @@ def run_binary(arguments):
     if run.returncode != VALID:
         return run.returncode, None, run.stderr
     report = json.loads(run.stdout)
-    return VALID, {"verdict": report["verdict"], **report["proven"]}, run.stderr
+    return VALID, {"verdict": report["verdict"], "not_proven": report["not_proven"], **report["proven"]}, run.stderr
 
 
 def run_script(arguments):
@@ -80,9 +83,14 @@ def run_script(arguments):
 
 
 def judge(case, expected_code, receipt, cluster_text, options, error=""):
-    """Requires this exit code and pattern of an error of both verifiers, and the same facts. Returns those of the script."""
+    """Requires this exit code and pattern of an error of both verifiers, and the same facts. Returns those of the script.
+
+    Unless the options have a question, it asks only whether the receipt is genuine.
+    """
     Path("judged.receipt").write_bytes(receipt)
     Path("judged.toml").write_text(cluster_text)
+    if "--question" not in options:
+        options += f" {ANY}"
     arguments = ["judged.receipt", "--cluster", "judged.toml", *shlex.split(options)]
     binary_code, binary_facts, binary_errors = run_binary(arguments)
     script_code, script_facts, script_errors = run_script(arguments)
@@ -138,6 +146,7 @@ class Cluster:
         options = "--dir . --set checkpoint_interval=8 --set window=16 --set result_bytes=1MiB"
         dev = resources.enter_context(quorate_dev.start(*options.split(), binary=BINARY))
         self.gateway = dev.gateway
+        self.printed = dev.printed
         self.id = tomllib.loads(Path("config/client-0.toml").read_text())["cluster_id"]
         self.first_file = Path("config/cluster.toml").read_text()
         # A replica erases this key when its epoch ends. A faulty one does not.
@@ -212,20 +221,20 @@ class Cluster:
         return Path("config/cluster.toml").read_text()
 
 
-# Genuine receipts, under true and false expectations.
+# Genuine receipts, under true and false claims.
 
 
 def written(key, value):
-    return f"--expect-key {key} --expect-value {shlex.quote(value)}"
+    return f"--question change --key {key} --value {shlex.quote(value)}"
 
 
-def absent(key):
-    return f"--expect-key {key} --expect-absent"
+def deleted(key):
+    return f"--question change --key {key} --absent"
 
 
 def held(key, value):
     """The value None stands for a key that did not exist."""
-    return f"--expect-read {absent(key) if value is None else written(key, value)}"
+    return f"--question state --key {key} {'--absent' if value is None else '--value ' + shlex.quote(value)}"
 
 
 def check(cluster, case, receipt, proves=(), does_not_prove=(), is_refusal=False):
@@ -233,36 +242,40 @@ def check(cluster, case, receipt, proves=(), does_not_prove=(), is_refusal=False
         options = f"--cluster-id {cluster.id} {options}"
         return judge(case, code, receipt, cluster.first_file, options)
 
-    expect(NOT_PROVEN, "" if is_refusal else "--expect-refusal")
+    expect(NOT_PROVEN, ANY if is_refusal else REFUSAL)
     for options in proves:
         expect(VALID, options)
     for options in does_not_prove:
         expect(NOT_PROVEN, options)
-    return expect(VALID, "--expect-refusal" if is_refusal else "")
+    return expect(VALID, REFUSAL if is_refusal else ANY)
 
 
 def check_plain_operations(cluster):
     put = cluster.receipt("put a 1")
-    wrong = [written("a", "2"), written("a", ""), written("b", "1"), absent("a")]
+    wrong = [written("a", "2"), written("a", ""), written("b", "1"), deleted("a")]
     facts = check(cluster, "put", put, [written("a", "1")], wrong)
     assert facts["changes"] == [{"put": "a", "value": "1", "lease": 0}], facts
 
-    for options in ["--expect-key a", "--expect-value 1", "--expect-absent", f"{absent('a')} --expect-refusal"]:
-        judge("half an expectation", USAGE, put, cluster.first_file, f"--cluster-id {cluster.id} {options}")
+    for options in ["--question change --key a", "--question change --value 1", "--absent", f"{REFUSAL} --key a --absent"]:
+        judge("half a question", USAGE, put, cluster.first_file, f"--cluster-id {cluster.id} {options}")
     alone = judge("put", VALID, put, cluster.first_file, f"--cluster-id {cluster.id} {written('a', '1')}")
-    assert 'The client "client-0" made it ALONE' in alone["verdict"], alone
+    assert 'by no party (client "client-0") ALONE' in alone["verdict"], alone
 
-    check(cluster, "empty value", cluster.receipt("put e ''"), [written("e", "")], [absent("e")])
-    check(cluster, "read", cluster.receipt("get a"), [], [written("a", "1"), absent("a")])
+    check(cluster, "empty value", cluster.receipt("put e ''"), [written("e", "")], [deleted("e")])
+    check(cluster, "read", cluster.receipt("get a"), [], [written("a", "1"), deleted("a")])
     kept = cluster.http_receipt("put", key=to_base64("a"), ignore_value=True)
-    check(cluster, "put that keeps the value", kept, [], [written("a", ""), written("a", "1"), absent("a")])
-    check(cluster, "delete", cluster.receipt("del e"), [absent("e")], [absent("ee"), written("e", "")])
-    check(cluster, "range delete", cluster.receipt("del x/ --prefix"), [absent("x/1")], [absent("x0")])
+    check(cluster, "put that keeps the value", kept, [], [written("a", ""), written("a", "1"), deleted("a")])
+    check(cluster, "delete", cluster.receipt("del e"), [deleted("e")], [deleted("ee"), written("e", "")])
+    check(cluster, "delete of nothing", cluster.http_receipt("deleterange", key=to_base64("e")), [], [deleted("e")])
+    for with_previous, proves in [(False, []), (True, [deleted("x/1")])]:
+        cluster.run("put x/1 1")
+        receipt = cluster.http_receipt("deleterange", key=to_base64("x/"), range_end=to_base64("x0"), prev_kv=with_previous)
+        check(cluster, "range delete", receipt, proves, {deleted("x/"), deleted("x/1"), deleted("x/2")} - set(proves))
 
     Path("binary").write_bytes(b"\0\xff\n")
     Path("shorter").write_bytes(b"\0\xff")
     binary = cluster.http_receipt("put", key="AP8=", value="AP8K")
-    key = "--expect-key-hex 00ff --expect-value-file"
+    key = "--question change --key-hex 00ff --value-file"
     check(cluster, "binary key and value", binary, [f"{key} binary"], [f"{key} shorter"])
 
 
@@ -281,12 +294,12 @@ def check_reads(cluster):
         assert facts["read"] == {"key": "price", "value": "99"}, facts
     trusted = f"--cluster-id {cluster.id}"
     facts = judge("time of a read", VALID, get(), cluster.first_file, f"{trusted} {latest}")
-    assert f"AS OF {facts['time'][:19]}" in facts["verdict"], facts
-    for options in ["--expect-read", "--expect-read --expect-refusal", f"{latest} --expect-consent bolt"]:
+    assert f"at {facts['time'][:19]}Z" in facts["verdict"], facts
+    for options in ["--question state", f"{latest} --revision 2", f"{latest} --max-age 5", f"{latest} --absent"]:
         judge("unclear read", USAGE, put, cluster.first_file, f"{trusted} {options}")
 
     missing = cluster.receipt("get cost")
-    check(cluster, "absence", missing, [held("cost", None)], [held("cost", ""), absent("cost"), *wrong])
+    check(cluster, "absence", missing, [held("cost", None)], [held("cost", ""), deleted("cost"), *wrong])
     cluster.run("put cost ''")
     check(cluster, "empty value", cluster.receipt("get cost"), [held("cost", "")], [held("cost", None)])
     check(cluster, "refused read", cluster.receipt("get price", OF_BOLT), [], [latest, *wrong], is_refusal=True)
@@ -310,24 +323,32 @@ def check_reads(cluster):
 def check_options(cluster):
     put = cluster.http_receipt("put", key=to_base64("n"), value=to_base64("-5"))
     for code, options in [
-        (VALID, "--expect-key n --expect-value=-5"),
-        (VALID, "--expect-key-hex 6E --expect-value=-5"),
-        (USAGE, "--expect-key n --expect-value -5"),
-        (USAGE, "--expect-key-hex ' 6e' --expect-value=-5"),
-        (USAGE, "--expect-key n --expect-value=other --expect-value=-5"),
-        (USAGE, f"--cluster-id {cluster.id}"),
-        (USAGE, "--expect-consent bolt"),
-        (USAGE, "--expect-key n --expect-value=-5 --expect-consent ''"),
-        (USAGE, "--expect-key n --expect-value=-5 --expect-consent=--"),
-        (USAGE, "--expect-key n --expect-value=-5 --expect-consent bolt --expect-consent bolt"),
+        (VALID, "--key n --value=-5"),
+        (VALID, "--key-hex 6E --value=-5"),
+        (USAGE, "--key n --value -5"),
+        (USAGE, "--key-hex ' 6e' --value=-5"),
+        (USAGE, "--key n --value=other --value=-5"),
+        (USAGE, f"--key n --value=-5 --cluster-id {cluster.id}"),
+        (USAGE, "--key n --value=-5 --question state"),
+        (USAGE, "--key n --value=-5 --max-age 1h"),
+        (USAGE, "--consent bolt"),
+        (USAGE, "--key n --value=-5 --consent ''"),
+        (USAGE, "--key n --value=-5 --consent=--"),
+        (USAGE, "--key n --value=-5 --consent bolt --consent bolt"),
         (USAGE, "-h"),
         (USAGE, "--help"),
     ]:
-        judge("options", code, put, cluster.first_file, f"--cluster-id {cluster.id} {options}")
+        judge("options", code, put, cluster.first_file, f"--cluster-id {cluster.id} --question change {options}")
+
+    # Each command line of release 0.6 fails, and names the new spelling.
+    for options in ["", "--expect-key n --expect-value=-5", "--expect-refusal", "--expect-call pay/"]:
+        for run in [run_binary, run_script]:
+            code, _, errors = run(["judged.receipt", "--cluster", "judged.toml", "--cluster-id", cluster.id, *options.split()])
+            assert code == USAGE and "--question" in errors, f"{options}: {code} {errors}"
 
     Path("\x1b[2J\nvalid").write_text("no receipt")
     for run in [run_binary, run_script]:
-        _, _, errors = run(["\x1b[2J\nvalid", "--cluster", "judged.toml", "--cluster-id", cluster.id])
+        _, _, errors = run(["\x1b[2J\nvalid", *ANY.split(), "--cluster", "judged.toml", "--cluster-id", cluster.id])
         assert errors.removesuffix("\n").isprintable(), repr(errors)
 
 
@@ -342,9 +363,10 @@ def check_refusals(cluster):
 
 
 def check_transactions(cluster):
-    failed = cluster.receipt("txn 'if absent a' 'put t then' 'put u then' else 'put t else' 'del v'")
+    cluster.run("put v 1")
+    failed = cluster.receipt("txn 'if absent a' 'put t then' 'put u then' else 'put t else' 'del w' 'del v'")
     wrong = [written("t", "then"), written("u", "then")]
-    check(cluster, "else branch", failed, [written("t", "else"), absent("v")], wrong)
+    check(cluster, "else branch", failed, [written("t", "else"), deleted("v")], [*wrong, deleted("w")])
 
     def put(key, value):
         return {"request_put": {"key": to_base64(key), "value": to_base64(value), "prev_kv": True}}
@@ -362,7 +384,7 @@ def check_transactions(cluster):
     second = branch_on_a("1", [put("y", "then"), delete], [put("y", "else")])
     actions = [put("a", "1"), {"request_txn": first}, {"request_txn": second}]
     nested = cluster.http_receipt("txn", **branch_on_a("1", actions, [put("z", "else")]))
-    right = [written("a", "1"), written("x", "else"), written("y", "then"), absent("t")]
+    right = [written("a", "1"), written("x", "else"), written("y", "then"), deleted("t")]
     wrong = [written("x", "then"), written("y", "else"), written("w", "else"), written("z", "else")]
     facts = check(cluster, "nested transactions", nested, right, wrong)
     assert "FAILED" in facts["verdict"], facts
@@ -371,22 +393,22 @@ def check_transactions(cluster):
 def check_change_requests(cluster, before_policy):
     fee = written("deal/fee", "100")
     proposed = cluster.receipt("consent propose --put deal/fee 100", OF_BOLT)
-    facts = check(cluster, "open request", proposed, [], [fee, f"{fee} --expect-consent bolt"])
+    facts = check(cluster, "open request", proposed, [], [fee, f"{fee} --consent bolt"])
     assert "NOT executed" in facts["verdict"], facts
     assert facts["changes"] == [] and facts["change_request"]["status"] == "open", facts
 
     executed = cluster.receipt("consent approve 1", OF_ACME)
-    consented = [f"{fee} --expect-consent {parties}" for parties in ["bolt", "acme,bolt"]]
-    wrong = [written("deal/fee", "0"), f"{fee} --expect-consent bolt,cora"]
+    consented = [f"{fee} --consent {parties}" for parties in ["bolt", "acme,bolt"]]
+    wrong = [written("deal/fee", "0"), f"{fee} --consent bolt,cora"]
     facts = check(cluster, "executed request", executed, [fee, *consented], wrong)
     assert facts["change_request"]["consents"] == ["bolt", "acme"], facts
-    check(cluster, "put before the policy", before_policy, [fee], [*consented, f"{fee} --expect-consent acme"])
+    check(cluster, "put before the policy", before_policy, [fee], [*consented, f"{fee} --consent acme"])
 
     cluster.run("consent propose --delete deal/fee", OF_ACME)
-    check(cluster, "withdrawn request", cluster.receipt("consent withdraw 2", OF_ACME), [], [absent("deal/fee")])
+    check(cluster, "withdrawn request", cluster.receipt("consent withdraw 2", OF_ACME), [], [deleted("deal/fee")])
     cluster.run("consent propose --delete deal/fee", OF_ACME)
-    deleted = cluster.receipt("consent approve 3", OF_BOLT)
-    check(cluster, "executed deletion", deleted, [absent("deal/fee")], [fee, absent("deal/fee2")])
+    deletion = cluster.receipt("consent approve 3", OF_BOLT)
+    check(cluster, "executed deletion", deletion, [deleted("deal/fee")], [fee, deleted("deal/fee2")])
 
 
 def verdict_on(cluster, receipt, options):
@@ -396,56 +418,59 @@ def verdict_on(cluster, receipt, options):
 def check_histories(cluster):
     """One client has written and deleted the key before its policy. Then two parties have done the same."""
     fee = written("deal/fee", "100")
-    gone = absent("deal/fee")
-    both = "--expect-consent acme,bolt"
+    gone = held("deal/fee", None)
+    both = "--consent acme,bolt"
+    history = "--question history --key deal/fee"
     whole = cluster.receipt("history deal/fee", OF_BOLT)
-    facts = check(cluster, "history", whole, [gone, f"{gone} {both}", held("deal/fee", None)], [fee, absent("deal/other")])
-    assert "whole history AS OF" in facts["verdict"], facts
+    right = [gone, f"{gone} {both}", f"{gone} --party bolt", fee, f"{fee} {both}", history]
+    facts = check(cluster, "history", whole, right, [held("deal/fee", "100"), f"{gone} --party acme", held("deal/other", None)])
     assert "party" not in facts and facts["read_by"]["party"] == "bolt", facts
-    deleted, agreed, _, alone = [line["revision"] for line in facts["history"]["lines"]]
+    assert 'whole history of the key "deal/fee"' in verdict_on(cluster, whole, history)
+    removed, agreed, _, alone = [line["revision"] for line in facts["history"]["lines"]]
 
-    consented = f"{fee} {both} --expect-revision {agreed}"
+    consented = f"{fee} {both} --revision {agreed}"
     wrong = [
-        f"{fee} {both}",
-        f"{fee} {both} --expect-revision {alone}",
-        f"{fee} {both},cora --expect-revision {agreed}",
-        f"{fee} --expect-revision {deleted}",
-        f"{fee} --expect-revision 0",
-        f"{gone} --expect-revision {agreed}",
-        f"{written('deal/fee', '1')} --expect-revision {agreed}",
+        f"{held('deal/fee', '100')} {both}",
+        f"{fee} {both} --revision {alone}",
+        f"{fee} {both},cora",
+        f"{fee} --revision {removed}",
+        f"{fee} --revision 0",
+        f"{deleted('deal/fee')} --revision {agreed}",
+        written("deal/fee", "1"),
     ]
-    check(cluster, "earlier changes", whole, [consented, f"{fee} --expect-revision {alone}"], wrong)
-    assert "the key is ABSENT" in verdict_on(cluster, whole, consented)
-    for options in [f"--expect-revision {agreed}", f"{held('deal/fee', '100')} --expect-revision {agreed}"]:
-        judge("unclear revision", USAGE, whole, cluster.first_file, f"--cluster-id {cluster.id} {options}")
-    check(cluster, "approval", cluster.receipt("consent approve 1", OF_ACME), [f"{fee} {both}"], [consented])
-    check(cluster, "no right", cluster.receipt("history secret", OF_BOLT), [], [absent("secret")], is_refusal=True)
+    check(cluster, "earlier changes", whole, [consented, f"{fee} --revision {alone}"], wrong)
+    assert "had been DELETED" in verdict_on(cluster, whole, consented)
+    check(cluster, "approval", cluster.receipt("consent approve 1", OF_ACME), [consented], wrong)
+    check(cluster, "no right", cluster.receipt("history secret", OF_BOLT), [], [held("secret", None)], is_refusal=True)
 
-    def check_part(options, proves, does_not_prove):
-        facts = check(cluster, f"page {options}", cluster.receipt(f"history deal/fee {options}"), proves, does_not_prove)
-        assert "only a PART" in facts["verdict"] and not facts["history"]["is_complete"], facts
+    def check_page(options, proves, does_not_prove):
+        receipt = cluster.receipt(f"history deal/fee {options}")
+        facts = check(cluster, f"page {options}", receipt, proves, does_not_prove)
+        assert not facts["history"]["is_complete"], facts
+        return receipt
 
-    check_part("--limit 1", [f"{gone} {both}"], [consented])
-    check_part(f"--revision {agreed}", [consented, gone], wrong)
-    check_part(f"--revision {deleted}", [gone], [f"{gone} {both}"])
+    check_page("--limit 1", [f"{gone} {both}"], [consented, history])
+    check_page(f"--revision {agreed}", [consented, gone], [*wrong, history])
+    check_page(f"--revision {removed}", [gone], [f"{gone} {both}", history])
 
     # In the compacted revisions, the key may have been written and deleted again.
     cluster.run("put plain 1")
     cluster.run(f"compact {cluster.run('put later 1')['revision']}")
-    check_part("", [consented, gone, f"{gone} {both} --expect-revision {deleted}"], [*wrong, f"{gone} {both}"])
+    with_gaps = check_page("", [consented, gone, f"{deleted('deal/fee')} {both}"], [*wrong, f"{gone} {both}"])
+    assert "gaps" in verdict_on(cluster, with_gaps, history)
     compacted = cluster.receipt("history plain")
-    assert "UNKNOWN" in verdict_on(cluster, compacted, written("plain", "1"))
-    options = f"--cluster-id {cluster.id} {written('plain', '1')} {both}"
-    advice = "UNKNOWN: .* before the switch .* consent to it again"
+    assert "UNKNOWN" in verdict_on(cluster, compacted, held("plain", "1"))
+    options = f"--cluster-id {cluster.id} {held('plain', '1')} {both}"
+    advice = "UNKNOWN.* before the switch .* consent to it again"
     judge("unknown consent", NOT_PROVEN, compacted, cluster.first_file, options, error=advice)
 
     cluster.run("consent propose --put deal/fee 120", OF_ACME)
     cluster.run("consent approve 4", OF_BOLT)
-    raised = written("deal/fee", "120")
-    check_part("", [f"{raised} {both}", held("deal/fee", "120"), consented], [fee, gone, held("deal/fee", "100")])
-    check_part(f"--revision {agreed}", [consented], [fee, raised, gone])
-    verdict = verdict_on(cluster, cluster.receipt("history deal/fee"), consented)
-    assert re.search("has the consent .* LATER value", verdict), verdict
+    raised = held("deal/fee", "120")
+    latest = check_page("", [f"{raised} {both}", consented], [gone, held("deal/fee", "100")])
+    check_page(f"--revision {agreed}", [consented], [held("deal/fee", "100"), raised, gone])
+    for question, fate in [(consented, "CHANGED again"), (deleted("deal/fee"), "EXISTED"), (written("deal/fee", "120"), "still")]:
+        assert fate in verdict_on(cluster, latest, question)
 
 
 def assemble_program():
@@ -481,23 +506,23 @@ def check_calls(cluster):
     code = hashlib.sha256(module).hexdigest()
 
     accepted = cluster.receipt(f"call pay/ 70 --expect-code {code}", OF_ACME)
-    parts = [f"--expect-code {code}", "--expect-party acme", "--expect-input 70", "--expect-output paid"]
-    right = [f"--expect-call pay/ {part}" for part in ["", *parts, " ".join(parts)]]
-    others = [f"--expect-code {'0' * 64}", "--expect-party bolt", "--expect-input 7", "--expect-input ''", "--expect-output ''"]
-    refusal = "--expect-refusal --expect-call pay/"
-    wrong = [refusal, "--expect-call pay", "--expect-call ''", *(f"--expect-call pay/ {other}" for other in others)]
+    parts = [f"--code {code}", "--party acme", "--input 70", "--reply paid"]
+    right = [f"--question call --prefix pay/ {part}" for part in ["", *parts, " ".join(parts)]]
+    others = [f"--code {'0' * 64}", "--party bolt", "--input 7", "--input ''", "--reply ''"]
+    refusal = f"{REFUSAL} --prefix pay/"
+    wrong = [refusal, "--question call --prefix pay", "--question call --prefix ''", *(f"--question call --prefix pay/ {other}" for other in others)]
     facts = check(cluster, "accepted call", accepted, right, [*wrong, written("pay/", "70")])
     assert facts["call"] == {"prefix": "pay/", "code": code, "input": "70", "output": "paid"}, facts
-    for options in [*parts, f"--expect-call pay/ {absent('a')}"]:
+    for options in [*parts, "--question call --prefix pay/ --key a --absent"]:
         judge("half a call", USAGE, accepted, cluster.first_file, f"--cluster-id {cluster.id} {options}")
 
-    exact = f"{refusal} --expect-code {code} --expect-party acme --expect-input 8 --expect-output p"
-    wrong = ["--expect-call pay/", refusal + "x", *(f"{refusal} {other}" for other in others)]
+    exact = f"{refusal} --code {code} --party acme --input 8 --reply p"
+    wrong = ["--question call --prefix pay/", refusal + "x", *(f"{refusal} {other}" for other in others)]
     facts = check(cluster, "refused call", cluster.receipt("call pay/ 8", OF_ACME), [refusal, exact], wrong, is_refusal=True)
     assert facts["call"] == {"prefix": "pay/", "code": code, "input": "8", "refusal": "p"}, facts
     for case, call in [("failed call", "''"), ("call of other code", f"70 --expect-code {'0' * 64}")]:
-        check(cluster, case, cluster.receipt(f"call pay/ {call}", OF_ACME), [], ["--expect-call pay/", refusal], is_refusal=True)
-    check(cluster, "put that looks like a call", cluster.receipt("put pay 70"), [], ["--expect-call pay"])
+        check(cluster, case, cluster.receipt(f"call pay/ {call}", OF_ACME), [], ["--question call --prefix pay/", refusal], is_refusal=True)
+    check(cluster, "put that looks like a call", cluster.receipt("put pay 70"), [], ["--question call --prefix pay"])
 
 
 def check_large_values(cluster):
@@ -633,6 +658,9 @@ def check_forged_cluster_file(cluster, genuine):
     judge("version 4.0", UNUSABLE, genuine, cluster.first_file.replace("protocol_version = 4", "protocol_version = 4.0"), trusted)
     renamed = cluster.first_file.replace('name = "bolt"\naddress', 'name = "bank"\naddress')
     judge("other names", NOT_PROVEN, genuine, renamed, trusted)
+    judge("other parameters", NOT_PROVEN, genuine, cluster.first_file.replace("leases = 200000", "leases = 200001"), trusted)
+    by_hand = re.sub(r"(?m)^(leases|recovery_spacing|batch_\w+) = (200000|\"10m\"|512)$", "", cluster.first_file)
+    judge("defaults and units", VALID, genuine, by_hand.replace("= 4194304", '= "4MiB"'), trusted)
 
 
 def check_signed_again(cluster, genuine):
@@ -679,7 +707,7 @@ def check_faulty_quorum(cluster, genuine):
         "huge seq": signed(seq=2**63 - 1),
         "hostile name": signed(client_name=b"a\nb".ljust(32, b"\0")),
     }.items():
-        for options in ["", "--expect-refusal"]:
+        for options in ["", REFUSAL]:
             judge(case, NOT_PROVEN, receipt, cluster.first_file, f"--cluster-id {cluster.id} {options}")
 
     file = decode(genuine)
@@ -690,24 +718,22 @@ def check_faulty_quorum(cluster, genuine):
 
 
 def check_rare_history_lines(cluster):
-    """Both verifiers have the same words for each cause, and for a change from before a restore."""
+    """Both verifiers have the same words for each cause."""
     file = decode(cluster.receipt("history later --limit 1"))
-    # The last byte says that the cluster was restored.
-    genuine = file.result[:-1] + b"\1"
+    genuine = file.result
     value = b"\1" + script.H(b"1")
-    for tag, words in [(0, "UNKNOWN"), (1, "ALONE"), (3, "program"), (4, "amendment"), (5, "expired"), (6, "revoked")]:
+    for tag, words in [(0, "UNKNOWN"), (1, "ALONE"), (3, "program"), (4, "administrators"), (5, "expiry"), (6, "revoking")]:
         file.result = genuine.replace(encode(1, 4) + value, encode(tag, 4) + value)
-        # The flag for a restore follows the value.
-        file.result = file.result.replace(counted(b"1") + b"\0", counted(b"1") + b"\1")
         receipt = certify(file, cluster.kept_keys, file.cluster)
-        facts = check(cluster, words, receipt, [], [f"{written('later', '1')} --expect-consent acme"])
-        assert "RESTORE" in facts["verdict"], facts
-        verdict = verdict_on(cluster, receipt, written("later", "1"))
-        assert words in verdict and "RESTORE" in verdict, verdict
+        check(cluster, words, receipt, [], [f"{held('later', '1')} --consent acme"])
+        assert words in verdict_on(cluster, receipt, held("later", "1"))
 
-    file = decode(cluster.receipt("history lost --revision 1"))
-    file.result = file.result[:-1] + b"\1"
-    assert "RESTORE" in verdict_on(cluster, certify(file, cluster.kept_keys, file.cluster), absent("lost"))
+
+def check_quoting(cluster):
+    """Both verifiers escape each byte, and cut a long key, in the same way."""
+    for start in range(0, 256, 64):
+        key = bytes(range(start, start + 64)) + b"!" * (start // 128)
+        check(cluster, "any bytes in a key", cluster.receipt(f"history --key-hex {key.hex()}"))
 
 
 def invent_epoch(cluster, of_epoch_1, change=lambda parameters: parameters):
@@ -753,7 +779,7 @@ def check_later_version(cluster, of_epoch_0):
     for known in [upload, script.HISTORY, b"\0deposit", b"quorate1 command" + encode(4, 4), b"quorate1 clients" + bytes(4)]:
         judge(f"known operation {known}", VALID, signed(known), later_file, trusted)
     for unknown in [b"quorate1 version" + encode(5, 2) + put, encode(99, 4), b"quorate1 command" + encode(99, 4)]:
-        for options in ["", "--expect-refusal", written("debt", "800")]:
+        for options in ["", REFUSAL, written("debt", "800")]:
             judge("unknown operation", UNUSABLE, signed(unknown), cluster.first_file, f"{trusted} {options}")
         judge("forged unknown operation", NOT_PROVEN, signed(unknown, bytes(32)), later_file, trusted)
 
@@ -764,15 +790,15 @@ def check_ended_epoch(cluster, of_epoch_0):
     of_epoch_1 = cluster.receipt("put debt 900")
     current_file = cluster.current_file()
     assert judge("epoch 1", VALID, of_epoch_1, cluster.first_file, trusted)["epoch"] == 1
-    assert "ENDED" in judge("epoch 0", VALID, of_epoch_0, current_file, trusted)["verdict"]
-    assert "ENDED" in judge("epoch 0", VALID, of_epoch_0, current_file, f"{trusted} {written('debt', '1000')}")["verdict"]
+    ended = judge("epoch 0", VALID, of_epoch_0, current_file, f"{trusted} {written('debt', '1000')}")
+    assert "has ended" in ended["not_proven"]["time_of_signing"] and "epoch" not in ended["verdict"], ended
 
     file = decode(of_epoch_0)
     file.claim.seq = 1_000_000
     late = certify(file, cluster.kept_keys, file.cluster)
     judge("above the end", NOT_PROVEN, late, current_file, trusted)
     facts = judge("above an unknown end", VALID, late, cluster.first_file, trusted)
-    assert "if epoch 0 has ended" in str(facts["warnings"]), facts
+    assert "later_epochs" in facts["not_proven"], facts
 
     proof, epoch_id = invent_epoch(cluster, of_epoch_1)
     file.proofs = [proof]
@@ -790,7 +816,7 @@ def check_ended_epoch(cluster, of_epoch_0):
         Path("sent.receipt").write_bytes(receipt)
         Path("sent.toml").write_text(sent_file)
         for options in ["", trusted]:
-            line = f"sent.receipt --cluster sent.toml --config config/client-0.toml {options}"
+            line = f"sent.receipt --cluster sent.toml --config config/client-0.toml {ANY} {options}"
             found, _, errors = run_binary(line.split())
             assert found == code, f"{line}: {found} {errors}"
 
@@ -812,10 +838,10 @@ def check_restore(cluster):
 
     informed = f"{trusted} --restored new/config/cluster.toml"
     judge("undone, restore unknown", VALID, undone, old_file, trusted)
-    found, _, errors = run_binary(f"judged.receipt --cluster judged.toml {trusted} --config new/config/client-0.toml".split())
+    found, _, errors = run_binary(f"judged.receipt --cluster judged.toml {trusted} {ANY} --config new/config/client-0.toml".split())
     assert found == NOT_PROVEN and "UNDONE" in errors, f"undone, by the configuration: {found} {errors}"
     judge("undone", NOT_PROVEN, undone, old_file, informed)
-    assert "ENDED" in judge("kept", VALID, kept, old_file, informed)["verdict"]
+    assert {"successor", "time_of_signing"} <= set(judge("kept", VALID, kept, old_file, informed)["not_proven"])
 
     new_file = Path("new/config/cluster.toml").read_text()
     for case, text in [("not restored", old_file), ("other origin", new_file.replace(cluster.id, "0" * 64))]:
@@ -826,7 +852,7 @@ def check_restore(cluster):
     assert "WARNING" not in errors, errors
     ancestor = ROOT / "tests/fixtures/v3/cluster"
     ancestor_id = decode((ancestor / "receipt").read_bytes()).cluster.hex()
-    options = f"--cluster-id {ancestor_id} --config new/config/client-0.toml".split()
+    options = f"--cluster-id {ancestor_id} {ANY} --config new/config/client-0.toml".split()
     found, _, errors = run_binary([ancestor / "receipt", "--cluster", ancestor / "cluster.toml", *options])
     assert found == VALID and "may have been undone" in errors, f"after two restores: {found} {errors}"
 
@@ -836,7 +862,7 @@ def check_restore(cluster):
     for sent_file in [new_file, f"{old_file}\n{claim}"]:
         Path("sent.toml").write_text(sent_file)
         for run in [run_binary, run_script]:
-            _, _, errors = run(f"sent.receipt --cluster sent.toml {trusted}".split())
+            _, _, errors = run(f"sent.receipt --cluster sent.toml {trusted} {ANY}".split())
             assert "UNDONE" not in errors, errors
 
 
@@ -863,6 +889,7 @@ def check_live_cluster(resources):
     check_signed_again(cluster, genuine)
     check_faulty_quorum(cluster, genuine)
     check_rare_history_lines(cluster)
+    check_quoting(cluster)
     cluster.end_epoch()
     check_ended_epoch(cluster, genuine)
     check_later_version(cluster, genuine)
@@ -912,12 +939,12 @@ def check_old_version_gets_no_verdict(old, current):
 
 
 def check_fixtures():
-    expectations = {
+    questions = {
         "receipt": written("invoice", "paid"),
         "receipt-of-consent": written("deal/fee", "100"),
-        "receipt-of-history": written("deal/fee", "100") + " --expect-consent admin-0",
+        "receipt-of-history": held("deal/fee", "100") + " --consent admin-0",
         "receipt-of-read": held("invoice", "paid"),
-        "receipt-of-refusal": "--expect-refusal",
+        "receipt-of-refusal": REFUSAL,
     }
     paths = sorted(ROOT.glob("tests/fixtures/v*/cluster/receipt*")) or sys.exit("no receipts in tests/fixtures")
     for old in ROOT.glob("tests/fixtures/refused-v*"):
@@ -925,7 +952,7 @@ def check_fixtures():
     mutants = 0
     for path in paths:
         receipt = path.read_bytes()
-        options = f"--cluster-id {decode(receipt).cluster.hex()} {expectations[path.name]}"
+        options = f"--cluster-id {decode(receipt).cluster.hex()} {questions[path.name]}"
         complete = path.with_name("cluster.toml").read_text()
         stripped = re.sub(r"(?ms)^\[\[epoch\]\].*?(?=^\[|\Z)", "", complete)
         assert tomllib.loads(stripped) == {k: v for k, v in tomllib.loads(complete).items() if k != "epoch"}

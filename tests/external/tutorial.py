@@ -42,6 +42,7 @@ GUIDES = [
     "docs/start/tutorial.md",
     "docs/start/release.md",
     "docs/start/registry.md",
+    "docs/guides/audit.md",
     "docs/guides/log.md",
     "docs/guides/auction.md",
     "docs/guides/python.md",

@@ -4,28 +4,41 @@ use super::offline::{OfflineArgs, unverified};
 use crate::globals::Globals;
 use crate::kv::args::{Hex, bytes, parse_hex, text_or_hex};
 use crate::{Failure, files};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgAction, Args, Subcommand};
-use quorate_client::verify::{Expectation, Name, ReceiptVerifier, UnexpectedError, VerifyError};
-use quorate_config::ClusterFile;
+use quorate_client::verify::{Name, Question, ReceiptVerifier};
 use quorate_core::crypto::ClusterId;
-use quorate_core::types::{Digest, Seq};
+use quorate_core::types::{Digest, Span};
 use quorate_core::wire::Blob;
-use quorate_receipt::{CallOptions, ExpectationOptions};
+use quorate_receipt::{QuestionKind, QuestionOptions};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
+/// The answer to a command line of release 0.6.
+pub const REPLACED_OPTIONS: &str = "\
+the --expect options were replaced, because the receipt decided what they meant
+
+Say what you want to know with --question, and drop 'expect-' from the other options:
+
+  --question state   --key K --value V [--consent A,B] [--max-age 1h]   what the key holds
+  --question change  --key K --value V [--consent A,B] [--revision N]   what it was once set to
+
+--expect-read is now --question state, --expect-refusal is --question refusal,
+--expect-call P is --question call --prefix P, and --expect-output is --reply.
+";
+
 /// Verify receipts offline
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
-  quorate receipt verify invoice-7.receipt --cluster cluster.toml --cluster-id $ID
-  quorate receipt verify invoice-7.receipt --config client.toml -o json")]
+  quorate receipt verify fee.receipt --cluster cluster.toml --cluster-id $ID \\
+      --question state --key contracts/fee --value 120 --max-age 1h")]
 pub enum Command {
-    /// Verify a receipt
+    /// Check that a receipt answers your question
     ///
-    /// Needs only the cluster file and the cluster id, and contacts no replica. State the key and
-    /// the value that you expect: a genuine receipt may prove something else than its sender
-    /// claims. The output has two parts: what the file proves, and what it does not.
+    /// Needs only the cluster file and the cluster id, and contacts no replica. You choose the
+    /// question, because a genuine receipt may prove something else than its sender claims. The
+    /// first line of the output is the answer, and what remains unproven follows below it.
     Verify(Verify),
 }
 
@@ -37,168 +50,141 @@ impl Command {
     }
 }
 
-/// Verifies a receipt with only the cluster file and its id.
 #[derive(Args)]
 #[command(after_help = "Examples:
-  quorate put invoice/7 paid --receipt invoice-7.receipt
-  quorate receipt verify invoice-7.receipt --cluster cluster.toml --cluster-id $ID \\
-      --expect-key invoice/7 --expect-value paid
-  quorate history contracts/fee --receipt fee.receipt
-  quorate receipt verify fee.receipt --config client.toml \\
-      --expect-key contracts/fee --expect-value 120 --expect-consent acme,bolt
+  quorate receipt verify fee.receipt --cluster cluster.toml --cluster-id $ID \\
+      --question state --key contracts/fee --value 120 --consent acme,bolt --max-age 1h
+  quorate receipt verify invoice-7.receipt --config client.toml \\
+      --question change --key invoice/7 --value paid --party acme
   quorate receipt verify transfer.receipt --config client.toml \\
-      --expect-call bank/ --expect-code $CODE --expect-party bolt --expect-input 'transfer cora 70'
-  quorate get price --receipt price.receipt
-  quorate receipt verify price.receipt --config client.toml \\
-      --expect-read --expect-key price --expect-value 99
+      --question call --prefix bank/ --code $CODE --party bolt --input 'transfer cora 70'
 
-Exits with 4 if the file is not genuine, or does not prove what you expect. That includes the
-receipt of a refusal, unless you pass --expect-refusal.")]
+Exits with 4 if the receipt is not genuine, or does not prove what you ask.")]
 pub struct Verify {
     /// File with the receipt
     file: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
-    /// The cluster file of a cluster that was restored from this one: refuse what that restore has
-    /// undone. Get it from the parties, never from the receipt's sender [default: from the
+    /// The cluster file of a cluster that was restored from this one, to refuse what that restore
+    /// has undone. Get it from the parties, never from the receipt's sender [default: from the
     /// configuration]
     #[arg(long, value_name = "FILE")]
     restored: Option<PathBuf>,
-    #[command(flatten)]
-    expected: ExpectationArgs,
+    #[command(flatten, next_help_heading = "The question")]
+    question: QuestionArgs,
 }
 
 #[derive(Args)]
-struct ExpectationArgs {
-    /// Require that the operation wrote or deleted this key, or read its history
-    #[arg(long, value_name = "KEY")]
-    expect_key: Option<OsString>,
-    /// The expected key in hexadecimal, for binary keys
-    #[arg(long, value_name = "HEX", value_parser = parse_hex, conflicts_with = "expect_key")]
-    expect_key_hex: Option<Hex>,
-    /// Require that the key got exactly this value
-    #[arg(long, value_name = "VALUE")]
-    expect_value: Option<OsString>,
-    /// Read the expected value from this file, for binary or large values
-    #[arg(long, value_name = "FILE", conflicts_with = "expect_value")]
-    expect_value_file: Option<PathBuf>,
-    /// Require that the operation deleted the key
+struct QuestionArgs {
+    /// What you want to know
+    #[arg(long, value_parser = question_parser())]
+    question: Option<QuestionKind>,
+    /// The key (state, change, history)
     #[arg(long)]
-    expect_absent: bool,
-    /// Require that at least these parties approved the change, in a change request that was
-    /// executed
+    key: Option<OsString>,
+    /// The key in hexadecimal, for binary keys
+    #[arg(long, value_name = "HEX", value_parser = parse_hex, conflicts_with = "key")]
+    key_hex: Option<Hex>,
+    /// Require exactly this value (state, change)
+    #[arg(long)]
+    value: Option<OsString>,
+    /// Read the value from this file, for binary or large values
+    #[arg(long, value_name = "FILE", conflicts_with = "value")]
+    value_file: Option<PathBuf>,
+    /// Require that the key did not exist (state), or that it was deleted (change)
+    #[arg(long)]
+    absent: bool,
+    /// Require that at least these parties consented (state, change)
     #[arg(long, value_name = "PARTIES", value_delimiter = ',', action = ArgAction::Set)]
-    expect_consent: Option<Vec<Name>>,
-    /// In a key's history, require the change at this revision, which later ones may have undone
-    /// [default: the key's present state]
-    #[arg(long, value_name = "REVISION")]
-    expect_revision: Option<u64>,
-    /// Require a read instead of a change: the key had the value, or was absent, at the time that
-    /// the verdict shows
+    consent: Option<Vec<Name>>,
+    /// Require that this party made the change or the call, or sent the refused operation
     #[arg(long)]
-    expect_read: bool,
-    /// Require that the operation was refused; with --expect-call, that the program refused that call
+    party: Option<Name>,
+    /// Require that the receipt is at most this old, e.g. 10m (state, history)
+    #[arg(long, value_name = "DURATION")]
+    max_age: Option<Span>,
+    /// Require that the change has this revision (change)
     #[arg(long)]
-    expect_refusal: bool,
-    /// Require that the program with this prefix has accepted a call
-    #[arg(long, value_name = "PREFIX")]
-    expect_call: Option<OsString>,
+    revision: Option<u64>,
+    /// The prefix of the program (call, refusal)
+    #[arg(long)]
+    prefix: Option<OsString>,
     /// Require that the call ran the module with this SHA-256
     #[arg(long, value_name = "SHA256")]
-    expect_code: Option<Digest>,
-    /// Require that this party made the call
-    #[arg(long, value_name = "PARTY")]
-    expect_party: Option<Name>,
+    code: Option<Digest>,
     /// Require that the call had exactly this input
-    #[arg(long, value_name = "INPUT")]
-    expect_input: Option<OsString>,
-    /// Require that the call had exactly this output, or this reason for its refusal
-    #[arg(long, value_name = "OUTPUT")]
-    expect_output: Option<OsString>,
+    #[arg(long)]
+    input: Option<OsString>,
+    /// Require that the call got exactly this reply, or this reason for its refusal
+    #[arg(long)]
+    reply: Option<OsString>,
 }
 
-impl ExpectationArgs {
-    fn to_expectation(&self) -> Result<Expectation, Failure> {
-        let value = match &self.expect_value_file {
+fn question_parser() -> impl TypedValueParser<Value = QuestionKind> {
+    let values = QuestionKind::ALL.map(|kind| PossibleValue::new(kind.name()).help(kind.about()));
+    PossibleValuesParser::new(values).try_map(|name| name.parse::<QuestionKind>())
+}
+
+impl QuestionArgs {
+    fn to_question(&self) -> Result<Question, Failure> {
+        let kind = self.question.ok_or_else(missing_question)?;
+        let value = match &self.value_file {
             Some(path) => Some(files::read(path)?),
-            None => self.expect_value.clone().map(OsString::into_vec),
+            None => self.value.clone().map(OsString::into_vec),
         };
         let blob = |argument: &Option<OsString>| argument.as_ref().map(bytes).map(Blob::from);
-        let options = ExpectationOptions {
-            key: text_or_hex(&self.expect_key, &self.expect_key_hex).map(Blob::from),
+        let options = QuestionOptions {
+            key: text_or_hex(&self.key, &self.key_hex).map(Blob::from),
             value: value.map(Blob::from),
-            consent: self.expect_consent.clone(),
-            revision: self.expect_revision,
-            is_absent: self.expect_absent,
-            is_read: self.expect_read,
-            is_refusal: self.expect_refusal,
-            call: CallOptions {
-                prefix: blob(&self.expect_call),
-                code: self.expect_code,
-                party: self.expect_party.clone(),
-                input: blob(&self.expect_input),
-                output: blob(&self.expect_output),
-            },
+            is_absent: self.absent,
+            consent: self.consent.clone(),
+            party: self.party.clone(),
+            revision: self.revision,
+            max_age: self.max_age.map(Into::into),
+            prefix: blob(&self.prefix),
+            code: self.code,
+            input: blob(&self.input),
+            reply: blob(&self.reply),
         };
-        Expectation::try_from(options).map_err(Failure::usage)
+        options.into_question(kind).map_err(Failure::usage)
     }
 }
 
-/// The last batch that a restore has kept, and the cluster file that says so.
-struct RestorePoint {
-    seq: Seq,
-    path: PathBuf,
-}
-
-impl RestorePoint {
-    /// None unless the file's cluster was restored from `old`.
-    fn of(file: ClusterFile, path: PathBuf, old: ClusterId) -> Option<RestorePoint> {
-        let origin = file.origin.filter(|origin| origin.cluster == old)?;
-        Some(RestorePoint { seq: origin.seq, path })
+fn missing_question() -> Failure {
+    let mut message = "say what you want to know, by adding one of these:".to_owned();
+    for kind in QuestionKind::ALL {
+        message += &format!("\n  --question {:<11}{}", kind.name(), kind.about());
     }
+    Failure::usage(message)
 }
 
 impl Verify {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
-        let expected = self.expected.to_expectation()?;
+        let question = self.question.to_question()?;
         let genesis = self.offline.genesis(globals)?;
-        let restore = self.restore_point(globals, genesis.cluster())?;
-        let verifier = ReceiptVerifier::from_genesis(genesis);
-        let bytes = files::read(&self.file)?;
-        let mut statement =
-            verifier.verify(&bytes, &expected).map_err(|error| self.explain(&error))?;
-        if let Some(restore) = restore {
-            self.require_kept(statement.seq, &restore)?;
-            // No epoch proof ends the old cluster's last epoch, and its keys stay on the old disks.
-            statement.epoch_end = statement.epoch_end.or(Some(restore.seq));
+        let successor = self.successor(globals, genesis.cluster())?;
+        let mut verifier = ReceiptVerifier::from_genesis(genesis);
+        if let Some(path) = successor {
+            verifier = verifier.restored_as(path)?;
         }
-        globals.output().show(&statement.report_meeting(&expected))
+        let verdict = verifier
+            .verify(&files::read(&self.file)?, &question)
+            .map_err(|error| unverified(&self.file, &error))?;
+        globals.output().show(verdict.report())
     }
 
-    /// The old cluster does not sign its restore, so anyone can write a file that claims one. Only
-    /// the user's own files count, and never `--cluster`, which may come with the receipt.
-    fn restore_point(
-        &self,
-        globals: &Globals,
-        old: ClusterId,
-    ) -> Result<Option<RestorePoint>, Failure> {
-        if let Some(path) = &self.restored {
-            let point = RestorePoint::of(ClusterFile::load(path)?, path.clone(), old);
-            return point.map(Some).ok_or_else(|| {
-                Failure::local(format!(
-                    "the cluster of {} was not restored from cluster {}: pass the file of its \
-                     direct successor as --restored",
-                    files::printable(path),
-                    old.0.short()
-                ))
-            });
-        }
-        if globals.config_path().is_err() {
-            return Ok(None);
+    /// The file of the cluster that was restored from `old`. Anyone can write a file that claims a
+    /// restore, so only the user's own files count, and never `--cluster`.
+    fn successor(&self, globals: &Globals, old: ClusterId) -> Result<Option<PathBuf>, Failure> {
+        if self.restored.is_some() || globals.config_path().is_err() {
+            return Ok(self.restored.clone());
         }
         let config = globals.config()?;
-        let origin = config.cluster.origin.as_ref();
-        if config.cluster.id() != old && origin.is_some_and(|origin| origin.cluster != old) {
+        let Some(origin) = &config.cluster.origin else { return Ok(None) };
+        if origin.cluster == old {
+            return Ok(Some(config.cluster_path));
+        }
+        if config.cluster.id() != old {
             note!(
                 "WARNING: your cluster was restored, but not directly from cluster {}. If it descends \
                  from that one, the operation may have been undone: pass the file of the direct \
@@ -206,49 +192,6 @@ impl Verify {
                 old.0.short()
             );
         }
-        Ok(RestorePoint::of(config.cluster, config.cluster_path, old))
-    }
-
-    fn require_kept(&self, seq: Seq, restore: &RestorePoint) -> Result<(), Failure> {
-        if seq <= restore.seq {
-            return Ok(());
-        }
-        Err(Failure::not_verified(format!(
-            "{}: the operation was UNDONE: it has number {seq}, but {} says that the cluster was \
-             restored only up to number {}; ask for a receipt of the restored cluster",
-            files::printable(&self.file),
-            files::printable(&restore.path),
-            restore.seq
-        )))
-    }
-
-    fn explain(&self, error: &VerifyError) -> Failure {
-        let advice = match error {
-            VerifyError::Unexpected(UnexpectedError::Refused { .. }) => {
-                "; to see the refusal, pass only --expect-refusal"
-            }
-            VerifyError::Unexpected(UnexpectedError::UnknownEnding) => {
-                "; look the operation up with 'quorate ledger show'"
-            }
-            VerifyError::Unexpected(UnexpectedError::NotRead) => {
-                "; ask for the receipt of 'quorate get KEY --receipt FILE'"
-            }
-            VerifyError::Unexpected(UnexpectedError::OnlyRead) => {
-                "; to check what the key held, add --expect-read"
-            }
-            VerifyError::Unexpected(UnexpectedError::NotHistory) => {
-                "; ask for the receipt of 'quorate history KEY --receipt FILE'"
-            }
-            VerifyError::Unexpected(
-                UnexpectedError::OtherPresentState | UnexpectedError::NoLastChange,
-            ) => "; to check a change that may have been undone, add --expect-revision",
-            VerifyError::Unexpected(UnexpectedError::UnknownConsent) => {
-                "; ask for the receipt of its last approval, or let the parties consent to it again"
-            }
-            VerifyError::Unexpected(UnexpectedError::KeysOfCall) => "; pass --expect-call instead",
-            VerifyError::Unexpected(_) => "; to see what it proves, omit the --expect options",
-            _ => return unverified(&self.file, error),
-        };
-        Failure::not_verified(format!("{}: {error}{advice}", files::printable(&self.file)))
+        Ok(None)
     }
 }

@@ -176,8 +176,8 @@ impl fmt::Display for Summary {
         if self.is_cluster_restored {
             writeln!(
                 out,
-                "Only this cluster's founders vouch for the changes before its restore, and some \
-                 may be lost."
+                "This cluster began with a RESTORE. Only its founders vouch for the restored lines,\n\
+                 which need not be marked, and some changes may be lost."
             )?;
         }
         if let Some(revision) = self.omitted_through_revision {

@@ -11,14 +11,16 @@ use axum::http::StatusCode;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use quorate_client::internal::{KnownEpochs, learn_current_epoch};
+use quorate_client::verify::{Question, ReceiptVerifier, VerifyError};
 use quorate_client::{Denial, Error, KvRefusal};
 use quorate_core::crypto::Ed25519;
 use quorate_core::name::Name;
+use quorate_core::types::Span;
 use quorate_core::wire::Blob;
-use quorate_message::Verifier;
-use quorate_receipt::ReceiptFormatError;
-use quorate_receipt::{Expectation, ExpectationOptions, Report, VerifyError};
+use quorate_message::{VerifiedGenesis, Verifier};
+use quorate_receipt::{QuestionOptions, ReceiptFormatError, verify_evidence};
 use serde::{Deserialize, Serialize};
+use std::str::FromStr;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -54,38 +56,52 @@ pub(super) async fn get_receipt(
     Ok((headers, receipt.to_bytes()).into_response())
 }
 
-/// What the file must prove. The key and the value are in hexadecimal.
+/// The question for a receipt. Keys, values and other bytes are in hexadecimal.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Expected {
-    expect_key: Option<String>,
-    expect_value: Option<String>,
+pub(super) struct Asked {
+    #[serde(default)]
+    question: String,
+    key: Option<String>,
+    value: Option<String>,
+    #[serde(default)]
+    absent: bool,
     /// Parties, separated by commas.
-    expect_consent: Option<String>,
-    expect_revision: Option<u64>,
-    #[serde(default)]
-    expect_absent: bool,
-    #[serde(default)]
-    expect_read: bool,
-    #[serde(default)]
-    expect_refusal: bool,
+    consent: Option<String>,
+    party: Option<String>,
+    revision: Option<u64>,
+    max_age: Option<String>,
+    prefix: Option<String>,
+    code: Option<String>,
+    input: Option<String>,
+    reply: Option<String>,
 }
 
-impl Expected {
-    fn parse(&self) -> Result<Expectation, ApiError> {
-        let parse_bytes = |hex: &str| parse_key(hex).map(Blob::from);
-        let options = ExpectationOptions {
-            key: self.expect_key.as_deref().map(parse_bytes).transpose()?,
-            value: self.expect_value.as_deref().map(parse_bytes).transpose()?,
-            consent: self.expect_consent.as_deref().map(parse_parties).transpose()?,
-            revision: self.expect_revision,
-            is_absent: self.expect_absent,
-            is_read: self.expect_read,
-            is_refusal: self.expect_refusal,
-            call: Default::default(),
+impl Asked {
+    fn into_question(self) -> Result<Question, ApiError> {
+        let options = QuestionOptions {
+            key: parse_bytes(self.key)?,
+            value: parse_bytes(self.value)?,
+            is_absent: self.absent,
+            consent: self.consent.as_deref().map(parse_parties).transpose()?,
+            party: parse_text(self.party)?,
+            revision: self.revision,
+            max_age: parse_text::<Span>(self.max_age)?.map(Into::into),
+            prefix: parse_bytes(self.prefix)?,
+            code: parse_text(self.code)?,
+            input: parse_bytes(self.input)?,
+            reply: parse_bytes(self.reply)?,
         };
-        Expectation::try_from(options).map_err(wrong_usage)
+        options.into_question(self.question.parse().map_err(wrong_usage)?).map_err(wrong_usage)
     }
+}
+
+fn parse_bytes(hex: Option<String>) -> Result<Option<Blob>, ApiError> {
+    hex.map(|hex| parse_key(&hex).map(Blob::from)).transpose()
+}
+
+fn parse_text<T: FromStr<Err: ToString>>(text: Option<String>) -> Result<Option<T>, ApiError> {
+    text.map(|text| text.parse().map_err(wrong_usage)).transpose()
 }
 
 fn parse_parties(names: &str) -> Result<Vec<Name>, ApiError> {
@@ -98,33 +114,25 @@ fn wrong_usage(problem: impl ToString) -> ApiError {
 
 #[derive(Default, Serialize)]
 pub(super) struct Verification {
-    /// Whether the file is genuine, and proves what was expected.
+    /// Whether the file is genuine, and proves what was asked.
     is_valid: bool,
-    kind: Option<FileKind>,
-    /// What a genuine file proves, even if that was not expected.
-    facts: Vec<(String, String)>,
-    problem: Option<String>,
     /// The first line of the command's output, for a valid file.
     verdict: Option<String>,
-    /// Whether the verdict warns, e.g. of an ended epoch or of a request that was not executed.
-    has_warning: bool,
+    /// The rest of that output.
+    facts: Vec<(String, String)>,
+    is_cluster_restored: bool,
+    /// Why the file is not valid.
+    problem: Option<String>,
     /// Whether the cluster has just confirmed that the console knows the latest epoch.
     is_epoch_current: bool,
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "lowercase")]
-enum FileKind {
-    Evidence,
-    Receipt,
-}
-
 pub(super) async fn verify_file(
     State(context): State<Arc<Context>>,
-    Query(expected): Query<Expected>,
+    Query(asked): Query<Asked>,
     request: Request,
 ) -> Result<Json<Verification>, ApiError> {
-    let expected = expected.parse()?;
+    let question = asked.into_question()?;
     let permit = VERIFICATIONS.acquire().await.map_err(ApiError::internal)?;
     let file = Bytes::from_request(request, &()).await.map_err(|rejection| {
         let message = format!(
@@ -139,56 +147,48 @@ pub(super) async fn verify_file(
     let epochs = KnownEpochs::of(client).await?;
     let verification = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        let verifier = Verifier::new(epochs.into_genesis(), Ed25519);
-        verify(&verifier, &file, &expected)
+        verify(epochs.into_genesis(), &file, &question)
     });
-    let verification = match verification.await.map_err(ApiError::internal)? {
-        Ok(verification) => verification,
-        // The file may be genuine, so this must not look like a verdict.
-        Err(VerifyError::Version(error)) => return Err(ApiError::refused(error)),
-        Err(error) => Verification { problem: Some(explain(&error)), ..Verification::default() },
-    };
+    let verification = verification.await.map_err(ApiError::internal)??;
     Ok(Json(Verification { is_epoch_current, ..verification }))
 }
 
-fn explain(error: &VerifyError) -> String {
-    match error {
-        VerifyError::Format(ReceiptFormatError::NoHead) => {
-            "this is no receipt or evidence: choose a file that Quorate saved".to_owned()
-        }
-        error => error.to_string(),
-    }
-}
-
 fn verify(
-    verifier: &Verifier<Ed25519>,
+    genesis: Arc<VerifiedGenesis>,
     file: &[u8],
-    expected: &Expectation,
-) -> Result<Verification, VerifyError> {
-    match quorate_receipt::verify_evidence(verifier, file) {
-        Err(VerifyError::NotEvidence) => {}
-        result => {
-            let is_unexpected = *expected != Expectation::Success;
-            let problem = is_unexpected.then(|| "evidence proves nothing about keys".to_owned());
-            return Ok(Verification::of_genuine(FileKind::Evidence, &result?.report(), problem));
+    question: &Question,
+) -> Result<Verification, ApiError> {
+    let is_cluster_restored = genesis.origin.is_some();
+    let report = match verify_evidence(&Verifier::new(Arc::clone(&genesis), Ed25519), file) {
+        Err(VerifyError::NotEvidence) => {
+            let verdict = ReceiptVerifier::from_genesis(genesis).verify(file, question);
+            verdict.map(|verdict| verdict.report().clone())
         }
+        Ok(_) if *question != Question::Operation => {
+            return Ok(Verification::failed("this is evidence, but your question needs a receipt"));
+        }
+        conflict => conflict.map(|conflict| conflict.report()),
+    };
+    match report {
+        Ok(report) => Ok(Verification {
+            is_valid: true,
+            verdict: Some(report.verdict().to_owned()),
+            facts: report.to_rows(),
+            is_cluster_restored,
+            ..Verification::default()
+        }),
+        // The file may be genuine, so this must not look like a verdict.
+        Err(VerifyError::Version(error)) => Err(ApiError::refused(error)),
+        Err(VerifyError::Format(ReceiptFormatError::NoHead)) => Ok(Verification::failed(
+            "this is no receipt or evidence: choose a file that Quorate saved",
+        )),
+        Err(VerifyError::NotProven(reason)) => Ok(Verification::failed(reason)),
+        Err(error) => Ok(Verification::failed(error)),
     }
-    let statement = quorate_receipt::verify(verifier, file)?;
-    let problem = statement.require(expected).err().map(|error| error.to_string());
-    Ok(Verification::of_genuine(FileKind::Receipt, &statement.report_meeting(expected), problem))
 }
 
 impl Verification {
-    fn of_genuine(kind: FileKind, report: &Report, problem: Option<String>) -> Verification {
-        let is_valid = problem.is_none();
-        Verification {
-            is_valid,
-            kind: Some(kind),
-            facts: report.to_rows(),
-            problem,
-            verdict: is_valid.then(|| report.verdict()),
-            has_warning: report.has_warning(),
-            ..Verification::default()
-        }
+    fn failed(problem: impl ToString) -> Verification {
+        Verification { problem: Some(problem.to_string()), ..Verification::default() }
     }
 }

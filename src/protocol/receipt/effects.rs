@@ -5,14 +5,15 @@
 
 use crate::file::ProvedOperation;
 use quorate_core::name::Name;
-use quorate_core::types::Digest;
+use quorate_core::types::{Digest, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{
-    Action, Block, BlockOutcome, ChangeRequest, Content, Edit, KvOperation, KvOutcome, KvRefusal,
-    KvResult, ProgramError, Range, RequestStatus,
+    Action, Block, BlockOutcome, ChangeCause, ChangeRequest, Content, Edit, HistoryPage,
+    HistoryQuery, KvOperation, KvOutcome, KvRefusal, KvResult, ProgramError, Range, RecordedChange,
+    RequestStatus,
 };
 use quorate_message::{Command, CommandResult, ProposalStatus, Response, version};
-use quorate_state::{Denial, KeyRange, clients, versions};
+use quorate_state::{Denial, clients, versions};
 
 /// The first byte of a result. The store, commands and the adapter of other services all use these.
 const DONE: u8 = 0;
@@ -51,11 +52,67 @@ pub(crate) enum Ending {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum KeyChange {
     /// The value is `None` if the put kept the previous one, which the receipt does not show.
-    Put {
-        key: Blob,
-        value: Option<Blob>,
-    },
-    Delete(KeyRange),
+    Put { key: Blob, value: Option<Blob> },
+    /// The key had existed until then.
+    Delete { key: Blob },
+}
+
+impl KeyChange {
+    pub(crate) fn key(&self) -> &Blob {
+        match self {
+            KeyChange::Put { key, value: _ } | KeyChange::Delete { key } => key,
+        }
+    }
+}
+
+/// When and how a key was changed. A field is `None` if the receipt does not show it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ProvedChange {
+    pub revision: Option<u64>,
+    /// The agreed time of the change, which may be long before that of the receipt.
+    pub time: Option<Timestamp>,
+    /// The party that made it. Under a consent policy, that is the last approver.
+    pub party: Option<Name>,
+    /// The client through which the party acted.
+    pub client_name: Option<Name>,
+    /// Who agreed to it.
+    pub cause: ChangeCause,
+}
+
+impl From<&RecordedChange> for ProvedChange {
+    fn from(change: &RecordedChange) -> ProvedChange {
+        let author = change.author.as_ref();
+        ProvedChange {
+            revision: Some(change.revision),
+            time: change.time,
+            party: author.and_then(|author| author.party.clone()),
+            client_name: author.map(|author| author.name.clone()),
+            cause: change.cause.clone(),
+        }
+    }
+}
+
+/// A page of a key's history that a quorum has signed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProvedHistory {
+    /// The key, and the page that was asked for.
+    pub query: HistoryQuery,
+    pub page: HistoryPage,
+    /// The agreed time at which it was read.
+    pub time: Timestamp,
+}
+
+impl ProvedHistory {
+    /// The change that has led to the key's present state, if this page shows it.
+    pub(crate) fn last_change(&self) -> Option<&RecordedChange> {
+        match self.page.present {
+            Some(revision) => self.page.changes().find(|change| change.revision == revision),
+            // After a deletion, a gap or a later page may hide that the key came back for a while.
+            None if self.query.until == 0 => self.page.lines.first()?.change(),
+            None => None,
+        }
+    }
 }
 
 /// What a key held when a read was executed.
@@ -95,6 +152,15 @@ pub(crate) fn is_known(operation: &[u8]) -> bool {
 }
 
 impl ProvedOperation {
+    /// None unless the operation has read the history of a key.
+    pub fn history(&self) -> Option<ProvedHistory> {
+        let operation = KvOperation::from_bytes(&self.operation).ok()?;
+        let KvOperation::History(query) = operation else { return None };
+        let KvOutcome::History(mut page) = self.store_outcome()? else { return None };
+        page.is_cluster_restored |= self.is_cluster_restored;
+        Some(ProvedHistory { query, page, time: self.time })
+    }
+
     /// None unless the operation is a call that its program has accepted.
     pub fn accepted_call(&self) -> Option<ProvedCall> {
         let KvOutcome::Called { code, output, time: _ } = self.store_outcome()? else {
@@ -144,24 +210,63 @@ impl ProvedOperation {
         }
     }
 
-    /// The puts and deletes that were executed. Reads, and branches that did not run, have none.
+    /// Whether the receipt is of a kind that can show [changes](ProvedOperation::changes).
+    pub(crate) fn is_write(&self) -> bool {
+        let is_done = matches!(self.ending(), Ending::Done | Ending::DoneWithoutResult);
+        let may_write = matches!(
+            KvOperation::from_bytes(&self.operation),
+            Ok(KvOperation::Do(Action::Put(_) | Action::Delete(_)) | KvOperation::Txn(_))
+        );
+        (is_done && may_write) || self.executed_request().is_some()
+    }
+
+    /// The changes that the receipt shows. Reads, and branches that did not run, have none.
     pub(crate) fn changes(&self) -> Vec<KeyChange> {
-        let Ok(operation) = KvOperation::from_bytes(&self.operation) else { return Vec::new() };
+        let operation = KvOperation::from_bytes(&self.operation).ok().filter(|_| self.is_write());
         match (operation, self.store_outcome()) {
-            (KvOperation::Do(action), _) => {
-                let is_done = matches!(self.ending(), Ending::Done | Ending::DoneWithoutResult);
-                change_by_action(&action).filter(|_| is_done).into_iter().collect()
-            }
-            (KvOperation::Txn(blocks), Some(KvOutcome::Txn(outcomes))) => {
+            (Some(KvOperation::Do(action)), outcome) => changes_by(&action, outcome.as_ref()),
+            (Some(KvOperation::Txn(blocks)), Some(KvOutcome::Txn(outcomes))) => {
                 changes_by_transaction(&blocks, &outcomes).unwrap_or_default()
             }
-            (KvOperation::Consent(_), Some(KvOutcome::Request(request, edits)))
-                if is_executed(&request) =>
-            {
+            (Some(KvOperation::Consent(_)), Some(KvOutcome::Request(_, edits))) => {
                 edits.iter().map(change_by_edit).collect()
             }
             _ => Vec::new(),
         }
+    }
+
+    /// When and how the [changes](ProvedOperation::changes) were made.
+    pub(crate) fn circumstances_of_changes(&self) -> ProvedChange {
+        let Some((request, revision)) = self.executed_request() else {
+            return ProvedChange {
+                revision: self.store_revision(),
+                time: Some(self.time),
+                party: self.party.clone(),
+                client_name: Some(self.client_name.clone()),
+                cause: ChangeCause::Alone,
+            };
+        };
+        let is_by_sender = self.has_executed(&request);
+        ProvedChange {
+            revision: Some(revision),
+            time: is_by_sender.then_some(self.time),
+            party: request.approvers().pop(),
+            client_name: is_by_sender.then(|| self.client_name.clone()),
+            cause: ChangeCause::Consent(request.approvers().into()),
+        }
+    }
+
+    /// Whether this client gave the request its last consent, in this batch. Showing or approving
+    /// the request again has the same result, so anyone can get that result with a later time.
+    fn has_executed(&self, request: &ChangeRequest) -> bool {
+        let last = request.consents.last();
+        last.is_some_and(|last| last.client == self.client && last.seq == self.seq)
+    }
+
+    /// Whether the receipt shows changes that were made by other operations than this one.
+    pub(crate) fn is_sender_only_a_reader(&self) -> bool {
+        let request = self.executed_request();
+        self.history().is_some() || request.is_some_and(|(request, _)| !self.has_executed(&request))
     }
 
     /// `None` unless the operation is a plain get: one that reads the latest value of one key.
@@ -186,13 +291,15 @@ impl ProvedOperation {
 
     /// Whether the result shows a change request whose edits were not made.
     pub(crate) fn has_unexecuted_request(&self) -> bool {
-        matches!(self.store_outcome(), Some(KvOutcome::Request(request, _)) if !is_executed(&request))
+        let has_request = matches!(self.store_outcome(), Some(KvOutcome::Request(..)));
+        has_request && self.executed_request().is_none()
     }
 
-    /// The parties that consented to the changes. `None` unless a change request made them.
-    pub(crate) fn consenting_parties(&self) -> Option<Vec<Name>> {
+    /// The change request that the result shows, and its revision, if it has been executed.
+    pub(crate) fn executed_request(&self) -> Option<(ChangeRequest, u64)> {
         let KvOutcome::Request(request, _) = self.store_outcome()? else { return None };
-        is_executed(&request).then(|| request.approvers())
+        let RequestStatus::Executed(revision) = request.status else { return None };
+        Some((*request, revision))
     }
 
     /// Whether the result is that of a transaction that ran an `else` branch, at any depth.
@@ -201,10 +308,19 @@ impl ProvedOperation {
         outcomes.iter().any(|outcome| !outcome.has_matched)
     }
 
-    pub(crate) fn store_outcome(&self) -> Option<KvOutcome> {
+    /// The revision of the store after the operation.
+    pub(crate) fn store_revision(&self) -> Option<u64> {
+        self.store_result().map(|(revision, _)| revision)
+    }
+
+    fn store_outcome(&self) -> Option<KvOutcome> {
+        self.store_result().map(|(_, outcome)| outcome)
+    }
+
+    fn store_result(&self) -> Option<(u64, KvOutcome)> {
         KvOperation::from_bytes(&self.operation).ok()?;
         match KvResult::from_bytes(&self.result).ok()? {
-            KvResult::Done { revision: _, outcome } => Some(outcome),
+            KvResult::Done { revision, outcome } => Some((revision, outcome)),
             KvResult::Refused(_) => None,
         }
     }
@@ -233,22 +349,31 @@ fn is_vote_on_refused_proposal(result: &[u8]) -> bool {
     matches!(standing.status, ProposalStatus::Blocked(_) | ProposalStatus::Refused(_))
 }
 
-fn is_executed(request: &ChangeRequest) -> bool {
-    matches!(request.status, RequestStatus::Executed(_))
-}
-
-fn change_by_action(action: &Action) -> Option<KeyChange> {
-    match action {
-        Action::Put(put) => Some(KeyChange::Put { key: put.key.clone(), value: put.value.clone() }),
-        Action::Delete(delete) => Some(KeyChange::Delete(delete.keys.clone())),
-        Action::Range(_) | Action::Nested(_) => None,
+/// Anyone can get a receipt for deleting a key that never existed. So a deletion counts only for the
+/// keys that its outcome shows to have existed. The outcome is `None` if the replicas dropped it.
+fn changes_by(action: &Action, outcome: Option<&KvOutcome>) -> Vec<KeyChange> {
+    match (action, outcome) {
+        (Action::Put(put), _) => {
+            vec![KeyChange::Put { key: put.key.clone(), value: put.value.clone() }]
+        }
+        (Action::Delete(delete), Some(KvOutcome::Deleted { count: 1, previous: _ }))
+            if delete.keys.is_single() =>
+        {
+            vec![KeyChange::Delete { key: delete.keys.from.clone() }]
+        }
+        (Action::Delete(_), Some(KvOutcome::Deleted { count: _, previous })) => {
+            previous.iter().map(|item| KeyChange::Delete { key: item.key.clone() }).collect()
+        }
+        (Action::Delete(_) | Action::Range(_) | Action::Nested(_), _) => Vec::new(),
     }
 }
 
+/// A change request can only delete a key that exists.
 fn change_by_edit(edit: &Edit) -> KeyChange {
+    let key = edit.key.clone();
     match &edit.value {
-        Some(value) => KeyChange::Put { key: edit.key.clone(), value: Some(value.clone()) },
-        None => KeyChange::Delete(KeyRange::single(&edit.key)),
+        Some(value) => KeyChange::Put { key, value: Some(value.clone()) },
+        None => KeyChange::Delete { key },
     }
 }
 
@@ -256,17 +381,18 @@ fn change_by_edit(edit: &Edit) -> KeyChange {
 fn changes_by_transaction(blocks: &[Block], outcomes: &[BlockOutcome]) -> Option<Vec<KeyChange>> {
     let mut changes = Vec::new();
     // The store lists the outcomes in the order in which it entered the blocks.
-    let mut outcomes = outcomes.iter();
+    let mut entered = outcomes.iter();
     let outermost = Action::Nested(0);
-    let mut remaining = vec![&outermost];
-    while let Some(action) = remaining.pop() {
+    let mut remaining = vec![(&outermost, None)];
+    while let Some((action, outcome)) = remaining.pop() {
         let Action::Nested(number) = action else {
-            changes.extend(change_by_action(action));
+            changes.extend(changes_by(action, outcome));
             continue;
         };
         let block = blocks.get(usize::try_from(*number).ok()?)?;
-        let branch = if outcomes.next()?.has_matched { &block.then } else { &block.otherwise };
-        remaining.extend(branch.iter().rev());
+        let BlockOutcome { has_matched, outcomes } = entered.next()?;
+        let branch = if *has_matched { &block.then } else { &block.otherwise };
+        remaining.extend(branch.iter().zip(outcomes.iter().map(Some)).rev());
     }
     Some(changes)
 }

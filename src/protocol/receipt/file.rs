@@ -22,20 +22,7 @@ use quorate_message::{Body, EpochProof, ReceiptCertificate, Reject, Request, Sig
 
 /// The proof that an operation was executed, to be saved and shown to others.
 ///
-/// Nothing in it is verified; [`authenticate`] does that.
-///
-/// ```no_run
-/// use quorate_receipt::{Receipt, authenticate};
-/// use quorate_core::crypto::Ed25519;
-/// use quorate_message::Verifier;
-///
-/// # fn example(verifier: &Verifier<Ed25519>) -> Result<(), Box<dyn std::error::Error>> {
-/// let receipt = Receipt::from_bytes(&std::fs::read("invoice-7.receipt")?)?;
-/// let proved = authenticate(verifier, &receipt)?;
-/// println!("executed as client {} at {}", proved.client, proved.seq);
-/// # Ok(())
-/// # }
-/// ```
+/// Nothing in it has been verified yet.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Receipt {
     /// The cluster for which all have signed.
@@ -98,6 +85,11 @@ pub enum ReceiptFormatError {
 #[non_exhaustive]
 pub struct ProvedOperation {
     pub cluster: ClusterId,
+    /// Whether the cluster began with a restore. Its first data, clients and recorded consents are
+    /// then whatever its founders put into it.
+    pub is_cluster_restored: bool,
+    /// Whether the verifier knows that a restored cluster has replaced this one.
+    pub is_cluster_replaced: bool,
     /// The epoch in which the replicas signed.
     pub epoch: Epoch,
     /// The last number of that epoch, if the cluster file proves that the epoch has ended.
@@ -132,7 +124,7 @@ pub struct ProvedOperation {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidReceipt {
     /// The receipt names another cluster.
-    #[error("the receipt belongs to another cluster, {}, or was changed: check --cluster", .0.0)]
+    #[error("the receipt belongs to another cluster, {}, or was changed: check the cluster file and its id", .0.0)]
     OtherCluster(ClusterId),
     /// The receipt's digest of the genesis does not lead to its cluster id.
     #[error("the digest of the genesis is wrong: the receipt was changed")]
@@ -167,9 +159,10 @@ pub enum InvalidReceipt {
     OtherResult,
 }
 
-/// Verifies a receipt, and returns the facts that it proves.
+/// Checks the signatures of a receipt, and returns what they cover. The verifier is that of epoch 0.
 ///
-/// The verifier is that of epoch 0; no replica is asked.
+/// This is only the first step of [`verify`](crate::verify), because a genuine receipt may be about
+/// something else than its sender claims.
 pub fn authenticate<S: Scheme>(
     verifier: &Verifier<S>,
     receipt: &Receipt,
@@ -203,6 +196,10 @@ pub fn authenticate<S: Scheme>(
     let client_name = names.client().ok_or(InvalidReceipt::Certificate(Reject::Malformed))?;
     Ok(ProvedOperation {
         cluster: epoch.cluster(),
+        // The cluster id covers the origin. The store's own mark of a restore depends on the
+        // restored data, so the author of that data could remove it (HI-5).
+        is_cluster_restored: epoch.genesis().origin.is_some(),
+        is_cluster_replaced: false,
         epoch: epoch.number(),
         epoch_end: epoch.proven_end(),
         client: certified_for,

@@ -1,8 +1,7 @@
 //! A tree of named values, and its two renderings.
 //!
-//! Words come only from `&'static str`, and a verdict may add validated names. Bytes from a file
-//! can only be a [`FieldValue::Bytes`], which is always quoted and escaped. So a key, a value or a
-//! name cannot pose as output.
+//! Words come only from `&'static str`. Bytes from a file can only be a [`FieldValue::Bytes`], which
+//! is always quoted and escaped, so a key, a value or a name cannot pose as output.
 
 use quorate_core::crypto::{ClusterId, PublicKey, Signature, SigningDomain};
 use quorate_core::hex::hex;
@@ -20,17 +19,13 @@ use std::fmt;
 /// with text of the attacker's choice.
 const QUOTED_WIDTH: usize = 48;
 
-/// A statement as it is shown: the proven facts, and what a reader must not conclude from them.
+/// What a file proves, and what a reader must not conclude from it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The kind of file.
     kind: &'static str,
-    /// What the file shows, as the start of the verdict.
-    finding: String,
-    /// Whether the finding is one that a reader must not overlook.
-    is_warning: bool,
-    /// Whether the file was signed in an epoch that has ended.
-    has_epoch_ended: bool,
+    /// One sentence.
+    verdict: String,
     proven: Fields,
     not_proven: Fields,
 }
@@ -67,7 +62,7 @@ macro_rules! fields {
 }
 pub(crate) use crate::fields;
 
-/// A part of a statement.
+/// A part of a report.
 pub trait Describe {
     fn describe(&self) -> FieldValue;
 }
@@ -139,40 +134,57 @@ impl Fields {
     }
 }
 
+const RESTORED_CLUSTER: &str = "According to a restored cluster, whose first state only its \
+    founders vouch for,";
+
+const RESTORE: &str = "Any value, consent or client may come from the restored state, even if\n\
+    nothing marks it, and the old cluster's last changes may be lost. Ask\n\
+    the parties whether each has rebuilt that state itself, or check the\n\
+    old cluster's ledger.";
+
+const ENDED_EPOCH: &str = "The epoch of these signatures has ended, which is normal after any\n\
+    change of keys or members. They were made before that end unless a\n\
+    quorum kept its old keys. To rule that out, ask for a new file, or for\n\
+    a ledger that reaches into the current epoch.";
+
+const LATER_EPOCHS: &str = "If the replicas have changed their keys since your cluster file was\n\
+    written, a quorum that kept its old keys could have signed this. So\n\
+    use a current cluster file, from a party that you rely on.";
+
 impl Report {
     pub fn new(kind: &'static str, proven: Fields, not_proven: Fields) -> Report {
-        let finding = format!("The {kind} is valid.");
-        Report { kind, finding, is_warning: false, has_epoch_ended: false, proven, not_proven }
+        Report { kind, verdict: format!("The {kind} is valid."), proven, not_proven }
     }
 
     /// Says more than that the file is valid.
-    pub fn with_verdict(self, finding: impl Into<String>) -> Report {
-        Report { finding: finding.into(), is_warning: false, ..self }
+    pub fn with_verdict(self, verdict: impl Into<String>) -> Report {
+        Report { verdict: verdict.into(), ..self }
     }
 
-    /// Says that a valid file does not show what a reader would assume.
-    pub(crate) fn with_warning(self, finding: impl Into<String>) -> Report {
-        Report { finding: finding.into(), is_warning: true, ..self }
-    }
-
-    pub(crate) fn in_ended_epoch(self) -> Report {
-        Report { has_epoch_ended: true, ..self }
+    /// Adds what the signatures of a quorum leave open: that its epoch may have ended (EP-9), and
+    /// that a restored cluster only repeats what its founders have put into it (HI-5).
+    pub fn signed_by_quorum(self, epoch_end: Option<Seq>, is_cluster_restored: bool) -> Report {
+        let Report { kind, mut verdict, mut proven, mut not_proven } = self;
+        if is_cluster_restored {
+            verdict[..1].make_ascii_lowercase();
+            verdict = format!("{RESTORED_CLUSTER} {verdict}");
+            not_proven = fields! { restore: RESTORE }.and(not_proven);
+        }
+        proven = proven.and(fields! { is_cluster_restored });
+        if let Some(end) = epoch_end {
+            proven = proven.and(fields! { epoch_ended_at_sequence_number: end });
+            not_proven = not_proven.and(fields! { time_of_signing: ENDED_EPOCH });
+        } else {
+            // The cluster id does not cover the epoch proofs, so anyone can remove them from a
+            // cluster file.
+            not_proven = not_proven.and(fields! { later_epochs: LATER_EPOCHS });
+        }
+        Report { kind, verdict, proven, not_proven }
     }
 
     /// The first line of the text, and `verdict` in JSON.
-    pub fn verdict(&self) -> String {
-        if !self.has_epoch_ended {
-            return self.finding.clone();
-        }
-        format!(
-            "{} Its epoch has ENDED, so replicas that kept their keys could have forged it.",
-            self.finding
-        )
-    }
-
-    /// Whether the verdict must not be shown as plain success.
-    pub fn has_warning(&self) -> bool {
-        self.is_warning || self.has_epoch_ended
+    pub fn verdict(&self) -> &str {
+        &self.verdict
     }
 
     /// Adds, as not proven, the replicas that presented an evidence record.
@@ -185,7 +197,7 @@ impl Report {
     /// The report for a table: each name with the text of its value, which may have several lines.
     pub fn to_rows(&self) -> Vec<(String, String)> {
         let mut rows = Vec::new();
-        for (prefix, fields) in [("", &self.proven), ("NOT proven: ", &self.not_proven)] {
+        for (prefix, fields) in [("NOT proven: ", &self.not_proven), ("", &self.proven)] {
             rows.extend(fields.0.iter().map(|(name, value)| {
                 let text = match value.text() {
                     Text::Inline(text) => text,
@@ -201,8 +213,8 @@ impl Report {
 /// The report for people. It consists of printable ASCII and newlines, and truncates nothing.
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut lines = vec![self.verdict()];
-        for (title, fields) in [("Proven:", &self.proven), ("NOT proven:", &self.not_proven)] {
+        let mut lines = vec![self.verdict.clone()];
+        for (title, fields) in [("NOT proven:", &self.not_proven), ("Proven:", &self.proven)] {
             lines.extend([String::new(), title.to_owned()]);
             lines.extend(indented(fields.lines()));
         }
@@ -214,7 +226,7 @@ impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut object = serializer.serialize_map(None)?;
         object.serialize_entry("kind", self.kind)?;
-        object.serialize_entry("verdict", &self.verdict())?;
+        object.serialize_entry("verdict", &self.verdict)?;
         object.serialize_entry("proven", &self.proven)?;
         object.serialize_entry("not_proven", &self.not_proven)?;
         object.end()
@@ -231,10 +243,12 @@ impl fmt::Display for Fields {
 fn json_name(name: &str) -> &str {
     match name {
         "agreed_time" => "time",
+        "attested_by_the_replicas" => "signed_by",
         "changed_by_client" | "written_by_client" => "writer_id",
         "create_revision" => "created",
         "executed_as_client" => "client",
         "mod_revision" => "modified",
+        "ids_of_these_replicas" => "signed_by_replicas",
         "reaches_sequence_number" | "sequence_number" => "seq",
         _ => name,
     }

@@ -27,7 +27,7 @@ pub enum NoTxnError {
     #[error("the receipt proves that the store refused the operation: {0}")]
     Refused(KvRefusal),
     /// For example, a lease grant, a nested transaction or a change of the cluster.
-    #[error("the receipt is for another kind of operation: show it with 'quorate receipt verify'")]
+    #[error("the receipt is for another kind of operation: the verdict's text shows which")]
     OtherOperation,
 }
 

@@ -3,63 +3,58 @@
 use crate::failure::{Failure, Kind};
 use crate::operation::invalid;
 use pyo3::prelude::*;
-use quorate_client::verify::{Expectation, ReceiptVerifier, VerifyError};
-use quorate_receipt::{CallOptions, ExpectationOptions};
+use quorate_client::verify::{Question, ReceiptVerifier, VerifyError};
+use quorate_receipt::QuestionOptions;
 use std::path::PathBuf;
+use std::time::Duration;
 
-/// The options of `quorate receipt verify`.
+/// Python's `Question`.
 #[derive(FromPyObject)]
-pub(crate) struct Expected {
+pub(crate) struct Asked {
+    kind: String,
     key: Option<Vec<u8>>,
     value: Option<Vec<u8>>,
+    is_absent: bool,
     consent: Option<Vec<String>>,
+    party: Option<String>,
     revision: Option<u64>,
-    is_read: bool,
-    is_refusal: bool,
+    /// In seconds.
+    max_age: Option<f64>,
     prefix: Option<Vec<u8>>,
     code: Option<String>,
-    party: Option<String>,
     input: Option<Vec<u8>>,
-    output: Option<Vec<u8>>,
+    reply: Option<Vec<u8>>,
 }
 
-impl Expected {
-    fn convert(self) -> PyResult<Expectation> {
+impl Asked {
+    fn into_question(self) -> PyResult<Question> {
         let consent =
             self.consent.map(|parties| parties.iter().map(|party| party.parse()).collect());
-        let options = ExpectationOptions {
-            is_absent: self.key.is_some() && self.value.is_none(),
+        let options = QuestionOptions {
             key: self.key.map(Into::into),
             value: self.value.map(Into::into),
+            is_absent: self.is_absent,
             consent: Option::<Result<_, _>>::transpose(consent).map_err(invalid)?,
+            party: self.party.map(|party| party.parse()).transpose().map_err(invalid)?,
             revision: self.revision,
-            is_read: self.is_read,
-            is_refusal: self.is_refusal,
-            call: CallOptions {
-                prefix: self.prefix.map(Into::into),
-                code: self.code.map(|code| code.parse()).transpose().map_err(invalid)?,
-                party: self.party.map(|party| party.parse()).transpose().map_err(invalid)?,
-                input: self.input.map(Into::into),
-                output: self.output.map(Into::into),
-            },
+            max_age: self.max_age.map(Duration::try_from_secs_f64).transpose().map_err(invalid)?,
+            prefix: self.prefix.map(Into::into),
+            code: self.code.map(|code| code.parse()).transpose().map_err(invalid)?,
+            input: self.input.map(Into::into),
+            reply: self.reply.map(Into::into),
         };
-        Ok(match options.try_into().map_err(invalid)? {
-            // A proof has only one `client`, and the caller would take it for the writer.
-            Expectation::ChangeOrHistory { key, value } => {
-                Expectation::Change { key, value, consent: Vec::new() }
-            }
-            other => other,
-        })
+        options.into_question(self.kind.parse().map_err(invalid)?).map_err(invalid)
     }
 }
 
 #[derive(IntoPyObject)]
-pub(crate) struct Proof {
-    client: String,
+pub(crate) struct Verdict {
+    sentence: String,
     party: Option<String>,
+    consent: Vec<String>,
     time: u64,
     epoch_has_ended: bool,
-    has_warning: bool,
+    is_cluster_restored: bool,
     /// As JSON.
     report: String,
 }
@@ -67,25 +62,32 @@ pub(crate) struct Proof {
 #[pyfunction]
 pub(crate) fn verify(
     receipt: &[u8],
-    expected: Expected,
+    question: Asked,
     cluster: PathBuf,
     cluster_id: &str,
-) -> PyResult<Proof> {
-    let expected = expected.convert()?;
+    restored: Option<PathBuf>,
+) -> PyResult<Verdict> {
+    let question = question.into_question()?;
     let cluster_id = cluster_id.parse().map_err(invalid)?;
-    let verifier = ReceiptVerifier::from_file(cluster, cluster_id).map_err(Failure::of_config)?;
-    let proved = verifier.verify(receipt, &expected).map_err(|error| match error {
+    let mut verifier =
+        ReceiptVerifier::from_file(cluster, cluster_id).map_err(Failure::of_config)?;
+    if let Some(path) = restored {
+        verifier = verifier.restored_as(path).map_err(Failure::of_config)?;
+    }
+    let verdict = verifier.verify(receipt, &question).map_err(|error| match error {
         // The receipt may be genuine, so this must not look like a verdict.
         VerifyError::Version(_) => Failure::new(Kind::Config, error),
         _ => Failure::new(Kind::NotProven, error),
     })?;
-    let report = proved.report_meeting(&expected);
-    Ok(Proof {
-        client: proved.client_name.to_string(),
-        party: proved.party.as_ref().map(ToString::to_string),
-        time: proved.time.0,
-        epoch_has_ended: proved.epoch_end.is_some(),
-        has_warning: report.has_warning(),
-        report: serde_json::to_string(&report).expect("a report is JSON"),
+    let operation = verdict.operation();
+    let consent = verdict.change().map_or(&[][..], |change| change.cause.parties());
+    Ok(Verdict {
+        sentence: verdict.sentence().to_owned(),
+        party: verdict.party().map(ToString::to_string),
+        consent: consent.iter().map(ToString::to_string).collect(),
+        time: operation.time.0,
+        epoch_has_ended: operation.epoch_end.is_some(),
+        is_cluster_restored: operation.is_cluster_restored,
+        report: serde_json::to_string(verdict.report()).expect("a report is JSON"),
     })
 }

@@ -22,7 +22,7 @@ from ._errors import (
     RefusedError,
     UnavailableError,
 )
-from ._receipts import Expect, Proof, verify
+from ._receipts import Question, Verdict, verify
 from ._results import Called, Change, ChangeRequest, Deleted, Edit, Event, Executed, Found, Gap, History, Item, TxnResult
 from ._txn import Action, Condition, Delete, Get, Key, Put
 
@@ -46,7 +46,6 @@ __all__ = [
     "Error",
     "Event",
     "Executed",
-    "Expect",
     "Found",
     "Gap",
     "Get",
@@ -61,11 +60,21 @@ __all__ = [
     "NotSentError",
     "OutcomeUnknownError",
     "ProgramRefusedError",
-    "Proof",
     "Put",
+    "Question",
     "RefusedError",
     "Stream",
     "TxnResult",
     "UnavailableError",
+    "Verdict",
     "verify",
 ]
+
+
+def __getattr__(name: str) -> None:
+    if name in ("Expect", "Proof"):
+        raise ImportError(
+            "Expect and Proof were replaced by Question and Verdict: use Question.state for what a key holds, "
+            "and Question.change for what it was once set to"
+        )
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

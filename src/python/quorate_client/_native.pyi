@@ -1,7 +1,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from ._receipts import Expect
+from ._receipts import Question
 from ._results import Edit
 from ._txn import Action, Condition
 
@@ -62,4 +62,4 @@ class Hold:
     def abandon(self) -> None: ...
     def release(self) -> Call: ...
 
-def verify(receipt: bytes, expected: Expect, cluster: str, cluster_id: str) -> dict[str, Any]: ...
+def verify(receipt: bytes, question: Question, cluster: str, cluster_id: str, restored: str | None) -> dict[str, Any]: ...

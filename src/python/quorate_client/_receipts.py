@@ -14,37 +14,73 @@ from ._txn import Data, encode, encode_optional
 
 
 @dataclass(frozen=True, kw_only=True)
-class Expect:
-    """What a receipt must prove. Create it with one of its methods.
+class Question:
+    """What you want a receipt to prove. Create it with one of its methods.
 
-    Genuine signatures are not enough: a put that was refused has a genuine receipt, too.
+    Genuine signatures are not enough, because a refused put and a revoked approval have genuine receipts, too.
     """
 
+    kind: str
     key: bytes | None = None
     value: bytes | None = None
+    is_absent: bool = False
     consent: Sequence[str] | None = None
+    party: str | None = None
     revision: int | None = None
-    is_read: bool = False
-    is_refusal: bool = False
+    max_age: float | None = None
     prefix: bytes | None = None
     code: str | None = None
-    party: str | None = None
     input: bytes | None = None
-    output: bytes | None = None
+    reply: bytes | None = None
 
     @staticmethod
-    def change(key: Data, value: Data | None, *, consent: Sequence[str] | None = None, revision: int | None = None) -> "Expect":
-        """The key got this value, or was deleted if that is None. Without `consent`, one client may have acted alone.
+    def state(
+        key: Data,
+        value: Data | None,
+        *,
+        consent: Sequence[str] | None = None,
+        party: str | None = None,
+        max_age: float | None = None,
+    ) -> "Question":
+        """Did the key hold this value, or not exist if that is None, at most `max_age` seconds ago?
 
-        A history passes with `consent`, if this is the key's present state as of the proof's `time`. It also passes
-        with the `revision` of a change, which later ones may have undone. For only its present value, use `read`.
+        Without `max_age`, a receipt from before a later change passes, too. With `consent` or `party`, you need the
+        receipt of a history, and otherwise that of a get is enough.
         """
-        return Expect(key=encode(key), value=encode_optional(value), consent=consent, revision=revision)
+        return Question(
+            kind="state",
+            key=encode(key),
+            value=encode_optional(value),
+            is_absent=value is None,
+            consent=consent,
+            party=party,
+            max_age=max_age,
+        )
 
     @staticmethod
-    def read(key: Data, value: Data | None) -> "Expect":
-        """The key had this value, or none. Check that the proof's `time` is recent enough."""
-        return Expect(key=encode(key), value=encode_optional(value), is_read=True)
+    def change(
+        key: Data,
+        value: Data | None,
+        *,
+        consent: Sequence[str] | None = None,
+        party: str | None = None,
+        revision: int | None = None,
+    ) -> "Question":
+        """Was the key set to this value, or deleted if that is None, at some time? A later change may have undone that."""
+        return Question(
+            kind="change",
+            key=encode(key),
+            value=encode_optional(value),
+            is_absent=value is None,
+            consent=consent,
+            party=party,
+            revision=revision,
+        )
+
+    @staticmethod
+    def history(key: Data, *, max_age: float | None = None) -> "Question":
+        """Does the receipt show all changes of this key that the cluster still had on record?"""
+        return Question(kind="history", key=encode(key), max_age=max_age)
 
     @staticmethod
     def call(
@@ -53,41 +89,62 @@ class Expect:
         *,
         code: str | None = None,
         party: str | None = None,
-        output: Data | None = None,
+        reply: Data | None = None,
         refused: bool = False,
-    ) -> "Expect":
-        """The program has accepted this call, or has `refused` it with the reason `output`. What you omit may be anything."""
-        return Expect(
-            prefix=encode(prefix), input=encode(input), code=code, party=party, output=encode_optional(output), is_refusal=refused
-        )
+    ) -> "Question":
+        """Has the program accepted this call, or `refused` it with the reason `reply`? What you omit may be anything."""
+        kind = "refusal" if refused else "call"
+        return Question(kind=kind, prefix=encode(prefix), input=encode(input), code=code, party=party, reply=encode_optional(reply))
+
+    @staticmethod
+    def refusal(*, party: str | None = None) -> "Question":
+        """Was an operation refused? It may be any operation, so read the verdict's `report`."""
+        return Question(kind="refusal", party=party)
+
+    @staticmethod
+    def operation() -> "Question":
+        """Was an operation carried out? It may be any operation, so read the verdict's `report`."""
+        return Question(kind="operation")
 
 
 @dataclass(frozen=True)
-class Proof:
-    """What a verified receipt says besides what you have expected."""
+class Verdict:
+    """What a receipt has proven."""
 
-    client: str
-    """The client that sent the operation. For a history, that is its reader, and not the key's writer."""
+    sentence: str
+    """The answer in one sentence, for people."""
     party: str | None
+    """The party that made the change or sent the operation, if that is known. It is never one that merely read the key."""
+    consent: list[str]
+    """The parties that consented to the change."""
     time: datetime
-    """The agreed time of the operation."""
+    """The agreed time at which the receipt's operation ran. A change that it shows may be older."""
     epoch_has_ended: bool
-    """If so, replicas that have kept their old keys could have forged the receipt."""
-    has_warning: bool
-    """Whether `report["verdict"]` warns of that, or that the change is from before a restore."""
+    """Whether the replicas have changed their keys or members since they signed, which is routine."""
+    is_cluster_restored: bool
+    """If so, the answer may rest on restored data, for which only the cluster's founders vouch."""
     report: dict[str, Any] = field(repr=False)
     """All that `quorate receipt verify -o json` prints."""
 
 
-def verify(receipt: bytes, expected: Expect, *, cluster: str | PathLike[str], cluster_id: str) -> Proof:
-    """Raises `NotProvenError` unless the receipt is genuine, and proves what is expected.
+def verify(
+    receipt: bytes,
+    question: Question,
+    *,
+    cluster: str | PathLike[str],
+    cluster_id: str,
+    restored: str | PathLike[str] | None = None,
+) -> Verdict:
+    """Raises `NotProvenError` unless the receipt is genuine, and proves what you ask.
 
     Raises `ConfigError` instead if only another release can judge the receipt.
 
-    `cluster` is the path of a current `cluster.toml`. Take `cluster_id` from a source that you trust, and never from
+    `cluster` is the path of a current `cluster.toml`. If a restored cluster has replaced that one, pass its file as
+    `restored`, to refuse what the restore has undone. Get that file and `cluster_id` from the parties, and never from
     whoever has sent the receipt.
     """
+    successor = None if restored is None else fspath(restored)
     with translated():
-        fields = _native.verify(receipt, expected, fspath(cluster), cluster_id)
+        fields = _native.verify(receipt, question, fspath(cluster), cluster_id, successor)
     fields.update(time=to_time(fields["time"]), report=json.loads(fields["report"]))
-    return Proof(**fields)
+    return Verdict(**fields)

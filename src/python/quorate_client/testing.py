@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from . import Client, Expect, Proof, dev, verify
+from . import Client, Question, Verdict, dev, verify
 
 
 class Cluster(dev.DevCluster):
@@ -43,11 +43,11 @@ class Cluster(dev.DevCluster):
         """A client with that `config`. It is closed after the test."""
         return self._resources.enter_context(Client(self.config(party), timeout=timeout))
 
-    def verify(self, receipt: bytes, expected: Expect) -> Proof:
+    def verify(self, receipt: bytes, question: Question) -> Verdict:
         """Verifies a receipt of this cluster."""
         config = Path(self.config())
         settings = dict(re.findall(r'^(\w+) = "(.*)"$', config.read_text(), re.MULTILINE))
-        return verify(receipt, expected, cluster=config.parent / settings["cluster"], cluster_id=settings["cluster_id"])
+        return verify(receipt, question, cluster=config.parent / settings["cluster"], cluster_id=settings["cluster_id"])
 
     def govern(self, *command: str) -> None:
         """Runs a command with the approval of all parties, e.g. `govern("policy", "set", "names/", "owned")`."""

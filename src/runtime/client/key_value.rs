@@ -3,6 +3,7 @@
 use super::Client;
 use super::error::Error;
 use super::{Items, Lease, Lock, Watch};
+use crate::health::current_epoch;
 use quorate_core::types::{Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{
@@ -466,7 +467,7 @@ impl KeyValueClient {
         if matches!(operation, KvOperation::History(_)) {
             submitted = submitted.map_err(Error::of_read);
         }
-        decode_done(&submitted?)
+        self.decode_done(&submitted?)
     }
 
     /// Executes any operation, and requests its receipt.
@@ -484,7 +485,16 @@ impl KeyValueClient {
         let (done, receipts) = submitted?;
         let receipt = receipts.map(|mut receipts| receipts.pop()).transpose();
         let (done, receipt) = done.first().zip(receipt).ok_or(Error::Unreadable)?;
-        Ok(Receipted { result: decode_done(done), receipt })
+        Ok(Receipted { result: self.decode_done(done), receipt })
+    }
+
+    fn decode_done(&self, Done { seq, result }: &Done) -> Result<(Written, KvOutcome), Error> {
+        let (revision, mut outcome) = decode(result)?;
+        if let KvOutcome::History(page) = &mut outcome {
+            // The store's own flag depends on the restored data, whose author could clear it (HI-5).
+            page.is_cluster_restored |= current_epoch(&self.client).genesis().origin.is_some();
+        }
+        Ok((Written { revision, seq: *seq }, outcome))
     }
 
     async fn transaction(&self, operation: KvOperation) -> Result<TxnResult, Error> {
@@ -521,11 +531,6 @@ impl KeyValueClient {
         };
         Ok((answer.how, decode(&answer.result)?.1))
     }
-}
-
-fn decode_done(Done { seq, result }: &Done) -> Result<(Written, KvOutcome), Error> {
-    let (revision, outcome) = decode(result)?;
-    Ok((Written { revision, seq: *seq }, outcome))
 }
 
 /// The revision and the outcome in a result.

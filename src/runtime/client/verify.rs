@@ -1,41 +1,44 @@
 //! Verifies receipts offline, with only the cluster file and the cluster's id.
 //!
+//! A genuine receipt may prove something else than its sender claims, so you state the [`Question`]
+//! that it must answer. This example asks whether the fee was 120 within the last hour, and whether
+//! acme and bolt had agreed to that:
+//!
 //! ```no_run
 //! # fn example(published_id: &str) -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_client::verify::{Expectation, ReceiptVerifier};
+//! use quorate_client::verify::{ExpectedValue, Question, ReceiptVerifier};
+//! use std::time::Duration;
 //!
 //! let verifier = ReceiptVerifier::from_file("cluster.toml", published_id.parse()?)?;
-//! let fee = Expectation::Change {
-//!     key: "contracts/fee".into(),
-//!     value: Some("120".into()),
-//!     consent: vec!["acme".parse()?, "bolt".parse()?],
+//! let parties = ["acme".parse()?, "bolt".parse()?];
+//! let question = Question::State {
+//!     expected: ExpectedValue::new("contracts/fee", "120").with_consent(parties),
+//!     max_age: Some(Duration::from_secs(3600)),
 //! };
-//! let statement = verifier.verify(&std::fs::read("fee.receipt")?, &fee)?;
-//! print!("{statement}");
+//! let verdict = verifier.verify(&std::fs::read("fee.receipt")?, &question)?;
+//! println!("{}", verdict.sentence());
 //! # Ok(()) }
 //! ```
-//!
-//! A genuine file may prove something else than its sender claims: even a refused write has a
-//! receipt. So state an [`Expectation`]. If the result has an `epoch_end`, replicas that
-//! kept their old voting keys could have made the file later.
 
-use quorate_config::{ClusterFile, ConfigError};
+use quorate_config::{ClusterFile, ConfigError, wrong};
 use quorate_core::crypto::Ed25519;
+use quorate_core::types::{Span, Timestamp};
 use quorate_message::{VerifiedGenesis, Verifier};
+use quorate_receipt::TrustedCluster;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 pub use quorate_core::crypto::{ClusterId, ClusterIdError, PublicKey};
 pub use quorate_core::name::Name;
 pub use quorate_core::types::{ClientId, Epoch, ReplicaId};
-pub use quorate_receipt::ProvedOperation;
 pub use quorate_receipt::{
-    Expectation, ExpectedCall, NoTxnError, ProvedCall, ProvedHistory, ProvedTxn, UnexpectedError,
-    VerifyError,
+    ExpectedCall, ExpectedValue, NoTxnError, NotProvenError, ProvedCall, ProvedChange,
+    ProvedHistory, ProvedOperation, ProvedTxn, Question, Verdict, VerifyError,
 };
 
 /// Verifies the receipts of one cluster. It needs no key, connection or async runtime.
-pub struct ReceiptVerifier(Verifier<Ed25519>);
+pub struct ReceiptVerifier(TrustedCluster<Ed25519>);
 
 impl ReceiptVerifier {
     /// Loads a `cluster.toml`, and requires that it describes this cluster.
@@ -55,18 +58,31 @@ impl ReceiptVerifier {
 
     #[doc(hidden)]
     pub fn from_genesis(genesis: Arc<VerifiedGenesis>) -> ReceiptVerifier {
-        ReceiptVerifier(Verifier::new(genesis, Ed25519))
+        let verifier = Verifier::new(genesis, Ed25519);
+        ReceiptVerifier(TrustedCluster { verifier, kept_by_restore: None })
     }
 
-    /// Verifies the bytes of a [`Receipt`](crate::Receipt), and returns what they prove. Fails
-    /// unless that is what was expected.
-    pub fn verify(
-        &self,
-        file: &[u8],
-        expected: &Expectation,
-    ) -> Result<ProvedOperation, VerifyError> {
-        let statement = quorate_receipt::verify(&self.0, file)?;
-        statement.require(expected)?;
-        Ok(statement)
+    /// Loads the `cluster.toml` of the cluster that was restored from this one, in order to refuse
+    /// the operations that the restore has undone.
+    ///
+    /// The old cluster does not sign its restore, so anyone can write such a file. Get it from the
+    /// parties, and not from a receipt's sender.
+    pub fn restored_as(mut self, path: impl AsRef<Path>) -> Result<ReceiptVerifier, ConfigError> {
+        let path = path.as_ref();
+        let old = self.0.verifier.epoch().cluster();
+        let origin = ClusterFile::load(path)?.origin.filter(|origin| origin.cluster == old);
+        let Some(origin) = origin else {
+            let problem = format!("its cluster was not restored from cluster {}", old.0.short());
+            return Err(wrong(path, format!("{problem}: use the file of the direct successor")));
+        };
+        self.0.kept_by_restore = Some(origin.seq);
+        Ok(self)
+    }
+
+    /// Succeeds only if the bytes are a genuine [`Receipt`](crate::Receipt) that proves what you
+    /// ask. A maximum age is measured by this computer's clock.
+    pub fn verify(&self, file: &[u8], question: &Question) -> Result<Verdict, VerifyError> {
+        let now = Span::from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+        quorate_receipt::verify(&self.0, file, question, Timestamp(now.0))
     }
 }

@@ -21,14 +21,14 @@ pub struct ReceiptCheck {
 
 impl ReceiptCheck {
     /// The options of `quorate receipt verify` that say what the receipt must prove.
-    pub const EXPECTATION: [&str; 6] =
-        ["--expect-key", KEY, "--expect-value", "120", "--expect-consent", "acme,bolt"];
+    pub const QUESTION: &str =
+        "--question state --key contracts/fee --value 120 --consent acme,bolt --max-age 1h";
 
     async fn run(&self, binary: &Path) -> Result<(), DemoError> {
         let mut command = Command::new(binary);
         command.args(["receipt", "verify"]).arg(&self.receipt);
         command.arg("--cluster").arg(&self.cluster_file);
-        command.args(["--cluster-id", &self.cluster_id]).args(ReceiptCheck::EXPECTATION);
+        command.args(["--cluster-id", &self.cluster_id]).args(ReceiptCheck::QUESTION.split(' '));
         // An outsider has no client's file, and the user's one is for another cluster.
         command.env_remove("QUORATE_CONFIG");
         run_command("verify the receipt", command).await

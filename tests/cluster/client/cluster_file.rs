@@ -121,7 +121,10 @@ async fn removed_founders_cannot_pose_as_the_cluster() {
     let error = client.get(b"debt").await.expect_err("no member runs").to_string();
     assert!(error.contains("replica 7"), "{error}");
     for kind in ["receipt", "ledger", "snapshot"] {
-        let verify = format!("{kind} verify forged.{kind} --config config/client-0.toml");
+        let mut verify = format!("{kind} verify forged.{kind} --config config/client-0.toml");
+        if kind == "receipt" {
+            verify += " --question operation";
+        }
         let error = expect_exit(&cluster.layout, 4, &verify);
         assert!(error.contains("ContradictsClusterFile"), "{error}");
     }
@@ -275,7 +278,10 @@ async fn backups_of_an_ended_epoch_are_marked() {
     let restored = run("snapshot restore --dir new snapshot --until-seq 1");
     assert!(restored.contains("the cluster file proves that an epoch began"), "{restored}");
     for shown in [restored, run("ledger verify ledger"), run("snapshot verify snapshot")] {
-        assert!(shown.contains("ENDED") && !shown.contains("were decided"), "{shown}");
+        assert!(
+            shown.to_lowercase().contains("has ended") && !shown.contains("were decided"),
+            "{shown}"
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::support::{
     Cluster, ReplicaProcesses, expect_exit, frequent_checkpoints, start_processes, until_found,
 };
-use quorate_client::verify::{Expectation, NoTxnError, ReceiptVerifier, VerifyError};
+use quorate_client::verify::{NoTxnError, Question, ReceiptVerifier, VerifyError};
 use quorate_client::{Action, Compare, KvRefusal, Receipt};
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_message::{self as message, ReceiptCertificate, Verified};
@@ -70,28 +70,30 @@ fn receipt_proves_only_what_was_executed() {
     drop(processes);
 
     let verifier = verifier_of(&cluster);
-    let expect = |file: &[u8], expected| verifier.verify(file, &expected).expect("a valid receipt");
-    let verify = |file: &[u8]| expect(file, Expectation::Success);
+    let expect = |file: &[u8], question| {
+        verifier.verify(file, &question).expect("a valid receipt").operation().clone()
+    };
+    let verify = |file: &[u8]| expect(file, Question::Operation);
     assert_eq!(verify(&written).client_name, "client-0".parse().expect("a name"));
     assert_eq!(verify(&written).txn().expect("a put").actions, [Action::put(b"invoice", b"paid")]);
-    let unexpected = verifier.verify(&refused, &Expectation::Success);
-    assert!(matches!(unexpected, Err(VerifyError::Unexpected(_))));
-    let refusal = expect(&refused, Expectation::Refusal);
+    let unexpected = verifier.verify(&refused, &Question::Operation);
+    assert!(matches!(unexpected, Err(VerifyError::NotProven(_))));
+    let refusal = expect(&refused, Question::Refusal { party: None });
     assert!(matches!(refusal.txn(), Err(NoTxnError::Refused(KvRefusal::NoLease { .. }))));
     let txn = verify(&unmatched).txn().expect("a transaction");
     assert_eq!((txn.has_matched, txn.compares), (false, vec![Compare::absent(b"invoice")]));
     assert_eq!(txn.actions, [Action::delete(b"b")]);
 
     assert!(matches!(
-        verifier.verify(&tamper(&written), &Expectation::Success),
+        verifier.verify(&tamper(&written), &Question::Operation),
         Err(VerifyError::Receipt(_))
     ));
     let other = Cluster::create_files(frequent_checkpoints());
-    assert!(verifier_of(&other).verify(&written, &Expectation::Success).is_err());
+    assert!(verifier_of(&other).verify(&written, &Question::Operation).is_err());
 
-    let line = "receipt verify written --config config/client-0.toml";
-    let statement = verifier.verify(&written, &Expectation::Success).expect("a valid receipt");
-    assert_eq!(expect_exit(&cluster.layout, 0, line), statement.to_string());
+    let line = "receipt verify written --question operation --config config/client-0.toml";
+    let verdict = verifier.verify(&written, &Question::Operation).expect("a valid receipt");
+    assert_eq!(expect_exit(&cluster.layout, 0, line), verdict.to_string());
     let other = other.layout.directory.join("config/cluster.toml");
     expect_exit(&cluster.layout, 4, &format!("{line} --cluster {}", other.display()));
 }
@@ -106,35 +108,38 @@ fn receipt_of_a_read_proves_the_latest_value() {
     drop(processes);
 
     let verify = |code, options: &str| {
-        let line = "receipt verify read --config config/client-0.toml --expect-key price";
+        let line = "receipt verify read --config config/client-0.toml --key price";
         expect_exit(&cluster.layout, code, &format!("{line} {options}"))
     };
-    assert!(verify(0, "--expect-read --expect-value 99").contains("read AS OF 2"));
-    verify(4, "--expect-read --expect-value 42");
-    assert!(verify(4, "--expect-value 99").contains("--expect-read"));
+    assert!(verify(0, "--question state --value 99 --max-age 1d").contains("held \"99\" at 2"));
+    verify(4, "--question state --value 42");
+    assert!(verify(4, "--question change --value 99").contains("is for a get"));
+    assert!(verify(4, "--question state --value 99 --max-age 1us").contains("was made at"));
 }
 
 #[test]
-fn command_exits_with_0_only_for_what_is_expected() {
+fn command_exits_with_0_only_for_what_is_asked() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     processes.expect(0, "put invoice paid --receipt written");
     processes.expect(1, "put invoice paid --lease 7 --receipt refused");
     for (code, arguments) in [
-        (0, "written --expect-key invoice --expect-value paid"),
-        (4, "written --expect-key invoice --expect-value void"),
-        (4, "written --expect-refusal"),
-        (2, "written --expect-key invoice"),
-        (2, "written --expect-value paid"),
-        (4, "refused"),
-        (4, "refused --expect-key invoice --expect-value paid"),
-        (0, "refused --expect-refusal"),
+        (0, "written --question change --key invoice --value paid"),
+        (4, "written --question change --key invoice --value void"),
+        (4, "written --question state --key invoice --value paid"),
+        (4, "written --question refusal"),
+        (2, "written --question change --key invoice"),
+        (2, "written --question change --value paid"),
+        (4, "refused --question operation"),
+        (4, "refused --question change --key invoice --value paid"),
+        (0, "refused --question refusal"),
     ] {
         processes.expect(code, &format!("receipt verify {arguments}"));
     }
-    let wrong = "receipt verify written --expect-key invoice --expect-value void";
-    let printed = processes.expect(4, wrong);
-    assert_eq!(printed.matches("to see what it proves").count(), 1, "{printed}");
+    for of_release_0_6 in ["", " --expect-key invoice --expect-value paid", " --expect-refusal"] {
+        let printed = processes.expect(2, &format!("receipt verify written{of_release_0_6}"));
+        assert!(printed.contains("--question change"), "{printed}");
+    }
 }
 
 #[test]
@@ -176,7 +181,7 @@ fn cluster_file_counts_only_with_the_expected_id() {
     let real_id = format!("--cluster-id {}", real.layout.id.0);
     let real_config = format!("--config {}", real.layout.clients[0].display());
     for command in [
-        "receipt verify receipt",
+        "receipt verify receipt --question operation",
         "snapshot verify snapshot",
         "ledger verify ledger",
         "ledger show ledger",

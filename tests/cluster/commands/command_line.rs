@@ -636,7 +636,7 @@ fn limited_client_is_refused_beyond_its_rights() {
     assert!(billing(1, "watch other").contains("has no right to read"));
 
     billing(1, "put other 1 --receipt refusal");
-    let verify = "receipt verify refusal --expect-refusal --config config/client-0.toml";
+    let verify = "receipt verify refusal --question refusal --config config/client-0.toml";
     let offline = expect_exit(&cluster.layout, 0, verify);
     assert!(offline.contains("reason: permission denied"), "{offline}");
     assert!(offline.contains("client name: \"billing\"\n  party: \"admin-0\""), "{offline}");
@@ -719,7 +719,8 @@ fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
     assert_eq!(value(b"b"), "1".into());
     let config = path(&cluster.layout.clients[0]);
     for name in ["first", "last"] {
-        let verify = ["receipt", "verify", &receipt(name), "--config", &config];
+        let verify =
+            ["receipt", "verify", &receipt(name), "--question=operation", "--config", &config];
         assert!(quorate().args(verify).output().expect("the binary starts").status.success());
     }
 }
@@ -788,9 +789,22 @@ fn errors_about_unusable_files_and_hosts_give_advice() {
         (&["init", "--dir", "x", "--host", ""], 2, "--host \"\" is not a host"),
         (&["init", "--dir", "x", "--host", "node.example:99"], 2, "set by --base-port"),
         (&["init", "--dir", "x", "--set", "protocol_version=1"], 2, "omit the option"),
-        (&["receipt", "verify", &pipe, "--config", &config], 7, "it is not a regular file"),
         (
-            &["receipt", "verify", "x", "--cluster", &pipe, "--config", &config],
+            &["receipt", "verify", &pipe, "--question=operation", "--config", &config],
+            7,
+            "it is not a regular file",
+        ),
+        (
+            &[
+                "receipt",
+                "verify",
+                "x",
+                "--question=operation",
+                "--cluster",
+                &pipe,
+                "--config",
+                &config,
+            ],
             7,
             "it is not a regular file",
         ),

@@ -30,7 +30,7 @@ fn lease_id_of_every_command_is_accepted_by_revoke() {
         ("txn --file txn", "/results/0/items/0/lease"),
         ("lease list", "/leases/0"),
         (&format!("lease show {lease}"), "/lease"),
-        ("receipt verify receipt", "/proven/operation/lease"),
+        ("receipt verify receipt --question operation", "/proven/operation/lease"),
         ("ledger show ledger --key k", "/operation/lease"),
     ] {
         assert_eq!(run(line).pointer(pointer), Some(&granted["lease"]), "{line}");
@@ -58,7 +58,7 @@ fn printed_times_and_keys_are_accepted_as_bounds() {
     run("put a 1");
     run("put b 2 --receipt receipt");
     run("ledger follow ledger --once --max-bandwidth 1GiB");
-    let receipt = run("receipt verify receipt");
+    let receipt = run("receipt verify receipt --question operation");
     let time = receipt["proven"]["time"].as_str().expect("a time");
     assert_eq!(run(&format!("ledger show ledger --since {time}"))["operation"]["key"], "b");
     assert_eq!(run("list b --from a")["items"][0]["key"], "b", "--from keeps the prefix");

@@ -87,7 +87,9 @@ fn receipts_are_verified_without_running_cluster() {
     assert_eq!(code(&["get", "invoice", "--read", "quorum", "--receipt", "none"]), Some(2));
     assert_eq!(code(&["txn", "if absent invoice", "put invoice x", "--receipt", "txn"]), Some(1));
     drop(processes);
-    let verify = |file: &str| run_client(&directory, &["receipt", "verify", file, "-o", "json"]);
+    let verify = |file: &str| {
+        run_client(&directory, &["receipt", "verify", file, "--question=operation", "-o", "json"])
+    };
     let facts = [
         ("put", "/client_name", "client-0"),
         ("put", "/result/type", "written"),
@@ -251,8 +253,14 @@ fn json_output_is_one_object_for_file_errors() {
     };
     let local = (Some("local".to_owned()), Some(7));
     assert_eq!(json(&["get", "key", "--config", "nothing"]), local);
-    assert_eq!(json(&["receipt", "verify", "nothing", "--config", "nothing"]), local);
-    assert_eq!(json(&["evidence", "verify", "nothing", "--config", "nothing"]), local);
+    assert_eq!(
+        json(&["receipt", "verify", "nothing", "--question=operation", "--config", "nothing"]),
+        local
+    );
+    assert_eq!(
+        json(&["evidence", "verify", "nothing", "--question=operation", "--config", "nothing"]),
+        local
+    );
     assert_eq!(json(&["bench", "--dir", "nothing"]), local);
     assert_eq!(json(&["config", "check", "nothing"]), (None, Some(7)));
     let usage = (Some("usage".to_owned()), Some(2));

@@ -199,7 +199,11 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     require_keys(&reader, 0..13).await;
     let past = reader.get_at(b"paid", revision).await;
     assert!(matches!(past, Err(Error::Service(KvRefusal::Compacted))), "{past:?}");
-    expect_exit(&layout, 4, "receipt verify ../old.receipt --config config/client-0.toml");
+    expect_exit(
+        &layout,
+        4,
+        "receipt verify ../old.receipt --question operation --config config/client-0.toml",
+    );
     // An application keeps its keys and its rights, and needs only the new cluster file and its id.
     fs::copy(&layout.cluster, files.layout.directory.join("billing/config/cluster.toml"))
         .expect("a copy");
@@ -266,10 +270,23 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
         ["out", "again"].map(|name| content(&layout.directory.join(name)).into_values());
     assert!(out.eq(again), "each party gets the same bytes");
     fs::write(layout.directory.join("again/base.state"), "other").expect("a writable disk");
-    expect_exit(layout, 4, "party join again/cluster.toml --dir acme");
+    expect_exit(layout, 4, "party join again/cluster.toml --dir acme --trust-copy");
+    let refusal = expect_exit(layout, 4, "party join out/cluster.toml --dir acme");
+    assert!(refusal.contains("rebuild that state yourself"), "{refusal}");
     for (name, (_, admin)) in parties.iter().zip(&ports) {
-        let join = format!("party join out/cluster.toml --dir {name} --admin-port {admin}");
+        let mut join = format!("party join out/cluster.toml --dir {name} --admin-port {admin}");
+        let trusts_copy = *name == "dune";
+        if trusts_copy {
+            join += " --trust-copy";
+        } else {
+            let rebuilt = expect_exit(layout, 0, &format!("{restore} --dir {name} {RESTORE}"));
+            assert!(
+                rebuilt.contains(&format!("join {name}/cluster.toml --dir {name}")),
+                "{rebuilt}"
+            );
+        }
         let shown = expect_exit(layout, 0, &join);
+        assert_eq!(shown.contains("you have not rebuilt"), trusts_copy, "{shown}");
         assert!(shown.contains("bolt (id 3, owner bolt)"), "{shown}");
         let file = ClusterFile::load(&layout.directory.join("out/cluster.toml")).expect("a file");
         assert!(shown.contains(&file.clients[1].key.to_string()), "{shown}");
@@ -285,7 +302,7 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     // The restored cluster can be restored, too, but only with new keys.
     until("a checkpoint", async || status_of(&new, 1).await.stable > 0).await;
     new.terminate_all();
-    fs::remove_file(layout.directory.join("out/base.state")).expect("a base");
+    fs::remove_file(layout.directory.join("acme/config/base.state")).expect("a base");
     assert!(expect_exit(layout, 0, "party join out/cluster.toml --dir acme").contains("already"));
     expect_exit(layout, 0, "snapshot save c.snap --from-data bolt/data/replica");
     let second = format!("{restore} --dir second c.snap --cluster out/cluster.toml");
@@ -308,7 +325,7 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     }
     let second = second.replace("out/cluster.toml", "bolt-old/config/cluster.toml");
     assert!(expect_exit(layout, 0, &second).contains("the old ones stay valid"));
-    expect_exit(layout, 0, "party join second/cluster.toml --dir bolt");
+    expect_exit(layout, 0, "party join second/cluster.toml --dir bolt --trust-copy");
     let file = ClusterFile::load(&layout.directory.join("second/cluster.toml")).expect("a file");
     assert_eq!(file.genesis().client_ids(), [2, 3, 4, 5].map(ClientId));
 }
@@ -448,7 +465,7 @@ async fn proof_of_a_consent_outlasts_its_request_its_value_and_its_cluster() {
     }
     let bolt = client(&files.layout.directory.join("app/config/app.toml")).await;
     bolt.approve(number).await.expect("executed");
-    let revision = format!("--expect-revision {}", proposer.revision().await.expect("a quorum"));
+    let revision = format!("change --revision {}", proposer.revision().await.expect("a quorum"));
     // Its clients have all rights, so this is the permanent entry alone.
     assert!(old.expect(0, "client list").contains("\nadmin-0 uses "));
 
@@ -456,22 +473,22 @@ async fn proof_of_a_consent_outlasts_its_request_its_value_and_its_cluster() {
         proposer.withdraw(propose("0").await).await.expect("withdrawn");
     }
     old.expect(1, &format!("consent show {number}"));
-    prove_fee(&old, 0, "");
+    prove_fee(&old, 0, "state");
 
     bolt.approve(propose("130").await).await.expect("executed");
-    assert!(prove_fee(&old, 4, "").contains("--expect-revision"));
+    assert!(prove_fee(&old, 4, "state").contains("NOT in the state"));
     proposer.compact(write(&proposer, 0..2).await).await.expect("a quorum");
     govern("member remove 4 --force");
     until("the members have changed", async || status_of(&old, 0).await.epoch > 0).await;
     let verdict = prove_fee(&old, 0, &revision);
-    assert!(verdict.contains("LATER value") && !verdict.contains("RESTORE"), "{verdict}");
+    assert!(verdict.contains("CHANGED again") && !verdict.contains("restored"), "{verdict}");
 
     old.expect(0, "snapshot save saved");
     let restore = "snapshot restore --dir new saved --cluster config/cluster.toml --clients 1";
     expect_exit(&files.layout, 0, restore);
     drop(old);
     let new = start(trial_layout(&files.layout.directory.join("new")));
-    assert!(prove_fee(&new, 0, &revision).contains("before a RESTORE"));
+    assert!(prove_fee(&new, 0, &revision).contains("restored cluster"));
     let shown = new.expect(0, "history deal/fee");
     let compacted = shown.lines().find(|line| line.contains("sha256:")).expect("the first value");
     assert!(compacted.contains(" admin-0,bolt ") && compacted.contains("RESTORE"), "{shown}");
@@ -479,11 +496,11 @@ async fn proof_of_a_consent_outlasts_its_request_its_value_and_its_cluster() {
 
 /// Gets a new receipt, and returns the verdict on the claim that both parties agreed to 120.
 #[track_caller]
-fn prove_fee(cluster: &ReplicaProcesses, code: i32, options: &str) -> String {
+fn prove_fee(cluster: &ReplicaProcesses, code: i32, question: &str) -> String {
     cluster.expect(0, "history deal/fee --receipt fee.receipt");
-    let claim = "--expect-key deal/fee --expect-value 120 --expect-consent admin-0,bolt";
-    let line = format!("receipt verify fee.receipt {claim} {options}");
-    let report = cluster.expect(code, line.trim_end());
+    let claim = "--key deal/fee --value 120 --consent admin-0,bolt";
+    let line = format!("receipt verify fee.receipt {claim} --question {question}");
+    let report = cluster.expect(code, &line);
     fs::remove_file(cluster.layout().directory.join("fee.receipt")).expect("a receipt");
     report.lines().next().expect("a verdict").to_owned()
 }

@@ -66,13 +66,10 @@ fn parties_approve_call_and_upgrade_a_program() {
         &["not run", &second],
     );
 
-    let verify = "receipt verify call.receipt --expect-call p/ --expect-party bolt";
-    let proven = processes.expect(0, &format!("{verify} --expect-code {first} --expect-input pa"));
-    assert_has(&proven, &["proves the expected call", "output: \"calls\""]);
-    assert_has(
-        &processes.expect(4, &format!("{verify} --expect-code {second}")),
-        &["another code"],
-    );
+    let verify = "receipt verify call.receipt --question call --prefix p/ --party bolt";
+    let proven = processes.expect(0, &format!("{verify} --code {first} --input pa"));
+    assert_has(&proven, &["accepted the call \"pa\"", "output: \"calls\""]);
+    assert_has(&processes.expect(4, &format!("{verify} --code {second}")), &["another code"]);
 
     processes.expect(0, "ledger follow ledger --once");
     processes.expect(0, "ledger verify ledger --require-from 1");
@@ -135,7 +132,7 @@ fn program_is_called_from_rust_and_over_http() {
     assert_eq!(called["output"], base64("calls"));
     assert_eq!([call("p/", "ra").0, call("p/", "ta").0, call("q/", "pa").0], [400, 409, 404]);
     for (party, expected) in [("admin-0", 200), ("bolt", 400)] {
-        let request = json!({ "receipt": called["receipt"], "expect_call": base64("p/"), "expect_party": party });
+        let request = json!({ "receipt": called["receipt"], "question": "call", "prefix": base64("p/"), "party": party });
         assert_eq!(post(address, "verify", &request).0, expected);
     }
 }

@@ -80,7 +80,7 @@ fn parties_change_a_record_only_together() {
         &as_bolt(&cluster, 0, "consent approve 1 --receipt deal.receipt"),
         &["was executed"],
     );
-    let fee = "--expect-key deal/fee --expect-value 100";
+    let fee = "--question change --key deal/fee --value 100";
     let pending = processes.expect(4, &format!("receipt verify proposed.receipt {fee}"));
     assert_has(&pending, &["change request that was NOT executed"]);
     let proven = processes.expect(0, &format!("receipt verify deal.receipt {fee}"));
@@ -96,6 +96,17 @@ fn parties_change_a_record_only_together() {
     assert_has(&processes.expect(0, "consent withdraw 2"), &["too many parties have withdrawn"]);
     assert_has(&as_bolt(&cluster, 1, "consent approve 2"), &["request 2 is closed"]);
     assert_has(&processes.expect(0, "client list"), &["bolt uses 4"]);
+
+    // The first key has two Cyrillic letters, and the others push it off the approver's screen.
+    let annexes = String::from_iter((0..30).map(|number| format!(" --put deal/annex-{number} v")));
+    as_bolt(&cluster, 0, &format!("consent propose --put deal/f\u{435}\u{435} 999{annexes}"));
+    for line in ["consent list", "consent show 3"] {
+        let shown = processes.expect(0, line);
+        assert!(shown.is_ascii() && shown.contains(r"deal/f\xd0\xb5\xd0\xb5"), "{shown}");
+    }
+    let shown = processes.expect(0, "consent show 3");
+    assert!(shown.lines().last().is_some_and(|last| last.contains("31 keys")), "{shown}");
+    as_bolt(&cluster, 0, "consent withdraw 3");
 
     let wider =
         processes.expect(0, &format!("client rights app --allow rw:acme/ --save wider {KEY}"));
@@ -298,7 +309,7 @@ fn restore_warns_when_a_removed_party_returns() {
     let restored = run(&format!(
         "snapshot restore --name new --party {parties} --dir out saved --cluster config/cluster.toml"
     ));
-    for report in [restored, run("party join out/cluster.toml --dir new-cora")] {
+    for report in [restored, run("party join out/cluster.toml --dir new-cora --trust-copy")] {
         assert_has(&report, &["WARNING: bolt had no valid client"]);
         assert_eq!(report.matches("had no valid client").count(), 1, "{report}");
     }
@@ -353,9 +364,9 @@ fn gateway_returns_and_verifies_receipts() {
         let (found, response) = post(address, method, &request);
         assert_eq!(found, code, "{response}");
         assert_eq!(response["kvs"][0]["value"] == base64("paid"), method == "kv/range");
-        let verify = |expect_refusal: bool| {
-            let request =
-                json!({ "receipt": response["receipt"], "expect_refusal": expect_refusal });
+        let verify = |asks_for_refusal: bool| {
+            let question = if asks_for_refusal { "refusal" } else { "operation" };
+            let request = json!({ "receipt": response["receipt"], "question": question });
             post(address, "verify", &request)
         };
         let is_refusal = result == "refused";
@@ -370,7 +381,12 @@ fn gateway_returns_and_verifies_receipts() {
             .expect("base64");
         *forged.last_mut().expect("a signature") ^= 1;
         assert_eq!(
-            post(address, "verify", &json!({ "receipt": BASE64_STANDARD.encode(forged) })).0,
+            post(
+                address,
+                "verify",
+                &json!({ "receipt": BASE64_STANDARD.encode(forged), "question": "operation" })
+            )
+            .0,
             400
         );
     }
@@ -380,29 +396,37 @@ fn gateway_returns_and_verifies_receipts() {
 }
 
 #[test]
-fn gateway_verifies_what_its_caller_expects() {
+fn gateway_verifies_what_its_caller_asks() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let runtime = Runtime::new().expect("threads");
     let (_, address) = serve(&runtime, &cluster, false);
     let (_, put) = post(address, "kv/put", &json!({ "key": base64("a"), "value": base64("paid") }));
-    for (code, mut request) in [
-        (200, json!({ "expect_key": base64("a"), "expect_value": base64("paid") })),
-        (400, json!({ "expect_key": base64("a"), "expect_value": base64("void") })),
-        (400, json!({ "expect_key": base64("a"), "expect_absent": true })),
-        (400, json!({ "expect_value": base64("paid") })),
-        (400, json!({ "expect_key": null, "expect_value": null })),
-        (400, json!({ "expect_keys": base64("a") })),
-        (400, json!({ "cluster_id": null })),
-        (200, json!({ "cluster_id": cluster.layout.id.0.to_string() })),
-        (400, json!({ "cluster_id": "0".repeat(64) })),
+    let paid = json!({ "receipt": put["receipt"], "question": "change", "key": base64("a"), "value": base64("paid") });
+    assert_has(&post(address, "verify", &paid).1["verdict"].to_string(), &["admin-0", "ALONE"]);
+    for (field, value, code, words) in [
+        ("value", json!(base64("void")), 400, "no such change"),
+        ("value", json!(null), 400, "is null"),
+        ("absent", json!(true), 400, "either a value"),
+        ("consent", json!(["admin-0"]), 400, "ALONE"),
+        ("consent", json!([]), 400, "names no party"),
+        ("consent", json!(null), 400, "is null"),
+        ("party", json!("admin-0"), 200, "was set to"),
+        ("max_age_ms", json!(1000), 400, "cannot check a maximum age"),
+        ("question", json!("state"), 400, "this question needs"),
+        ("question", json!(""), 400, "choose a question"),
+        ("expect_key", json!(base64("a")), 400, "`question`, `key`"),
+        ("cluster_id", json!(null), 400, "is null"),
+        ("cluster_id", json!(cluster.layout.id.0.to_string()), 200, "was set to"),
+        ("cluster_id", json!("0".repeat(64)), 400, "not the expected one"),
     ] {
-        request["receipt"] = put["receipt"].clone();
+        let mut request = paid.clone();
+        request[field] = value;
         let (found, response) = post(address, "verify", &request);
         assert_eq!(found, code, "{request}: {response}");
+        assert_has(&response.to_string(), &[words]);
     }
-    let receipt = json!({ "receipt": put["receipt"] });
-    assert_eq!(post(address, "verify?expect_key=eA==&expect_value=eA==", &receipt).0, 400);
+    assert_eq!(post(address, "verify?party=bolt", &paid).0, 400);
 
     let (_, history) = post(address, "history", &json!({ "key": base64("a"), "receipt": true }));
     assert_eq!(history["lines"][0]["value"], base64("paid"), "{history}");
@@ -413,26 +437,12 @@ fn gateway_verifies_what_its_caller_expects() {
     for (code, revision) in [(200, json!(2)), (400, json!(3)), (400, json!(null))] {
         let request = json!({
             "receipt": history["receipt"],
-            "expect_key": base64("a"),
-            "expect_value": base64("paid"),
-            "expect_revision": revision,
+            "question": "change",
+            "key": base64("a"),
+            "value": base64("paid"),
+            "revision": revision,
         });
         assert_eq!(post(address, "verify", &request).0, code, "{revision}");
-    }
-
-    let paid = json!({ "receipt": put["receipt"], "expect_key": base64("a"), "expect_value": base64("paid") });
-    assert_has(&post(address, "verify", &paid).1["verdict"].to_string(), &["client-0", "ALONE"]);
-    for (field, value, problem) in [
-        ("expect_consent", json!(["admin-0"]), "ALONE"),
-        ("expect_consent", json!([]), "names no party"),
-        ("expect_consent", json!(null), "is null"),
-        ("expect_read", json!(true), "not for a plain get"),
-    ] {
-        let mut request = paid.clone();
-        request[field] = value;
-        let (code, refusal) = post(address, "verify", &request);
-        assert_eq!(code, 400, "{request}: {refusal}");
-        assert_has(&refusal.to_string(), &[problem]);
     }
 }
 
@@ -444,8 +454,13 @@ fn idle_gateway_refuses_forgery_of_an_ended_epoch() {
     let runtime = Runtime::new().expect("threads");
     let (_, address) = serve(&runtime, &cluster, false);
     let receipts = end_first_epoch(&cluster, &processes);
-    let verify =
-        |file| post(address, "verify", &json!({ "receipt": BASE64_STANDARD.encode(file) }));
+    let verify = |file| {
+        post(
+            address,
+            "verify",
+            &json!({ "receipt": BASE64_STANDARD.encode(file), "question": "operation" }),
+        )
+    };
 
     let (code, refusal) = verify(receipts.forged);
     assert_eq!(code, 400, "{refusal}");
@@ -454,7 +469,7 @@ fn idle_gateway_refuses_forgery_of_an_ended_epoch() {
     let (code, report) = verify(receipts.genuine);
     assert_eq!(code, 200, "{report}");
     assert_eq!(report["current_epoch"], 1);
-    assert_has(&report["verdict"].to_string(), &["ENDED"]);
+    assert_has(&report["not_proven"]["time_of_signing"].to_string(), &["has ended"]);
 }
 
 #[test]

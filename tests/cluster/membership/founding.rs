@@ -324,7 +324,10 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     let refusal = hosts.client("acme", 1, "put bolt/price 0");
     assert!(refusal.contains("bolt/price"), "{refusal}");
     assert_eq!(hosts.client("acme", 0, "get bolt/price"), "7");
-    let verify = format!("receipt verify receipt --cluster out/cluster.toml --cluster-id {}", id.0);
+    let verify = format!(
+        "receipt verify receipt --question operation --cluster out/cluster.toml --cluster-id {}",
+        id.0
+    );
     let receipt = hosts.run("mail", 0, &verify);
     assert!(receipt.contains("client name: \"bolt\""), "{receipt}");
 

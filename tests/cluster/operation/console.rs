@@ -230,35 +230,34 @@ fn check_data(console: &Console) {
 
 fn check_receipt(console: &Console) {
     let mut receipt = console.expect(200, &format!("/api/receipt?key={}", hex(b"plain"))).body;
-    let expected =
-        format!("expect_read=true&expect_key={}&expect_value={}", hex(b"plain"), hex(b"value"));
+    let expected = format!("question=state&key={}&value={}", hex(b"plain"), hex(b"value"));
     let valid = console.call(&format!("POST /api/verify?{expected}"), &receipt).json();
-    assert_eq!((&valid["is_valid"], &valid["kind"]), (&json!(true), &json!("receipt")));
+    assert_eq!(valid["is_valid"], true, "{valid}");
     let value = receipt
         .windows(5)
         .position(|window| window == b"value")
         .expect("the receipt has the value");
     receipt[value] ^= 1;
-    let forged = console.call("POST /api/verify", &receipt).json();
+    let forged = console.call("POST /api/verify?question=operation", &receipt).json();
     assert_eq!((&forged["is_valid"], &forged["facts"]), (&json!(false), &json!([])));
 }
 
 #[test]
-fn receipt_is_valid_only_for_what_is_expected() {
+fn receipt_is_valid_only_for_what_is_asked() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     processes.expect(0, "put a 1 --receipt written");
     processes.expect(1, "put a 2 --lease 7 --receipt refused");
     let console = Console::start(&cluster.layout.clients[0], &[]);
     for (name, query, is_valid) in [
-        ("written", "", true),
-        ("written", "?expect_key=61&expect_value=31", true),
-        ("written", "?expect_key=61&expect_value=32", false),
-        ("written", "?expect_key=61&expect_value=31&expect_consent=admin-0", false),
-        ("written", "?expect_key=61&expect_value=31&expect_read=true", false),
-        ("refused", "", false),
-        ("refused", "?expect_key=61&expect_value=32", false),
-        ("refused", "?expect_refusal=true", true),
+        ("written", "?question=operation", true),
+        ("written", "?question=change&key=61&value=31", true),
+        ("written", "?question=change&key=61&value=32", false),
+        ("written", "?question=change&key=61&value=31&consent=admin-0", false),
+        ("written", "?question=state&key=61&value=31", false),
+        ("refused", "?question=operation", false),
+        ("refused", "?question=change&key=61&value=32", false),
+        ("refused", "?question=refusal", true),
     ] {
         let file = std::fs::read(cluster.layout.directory.join(name)).expect("a receipt");
         let verdict = console.call(&format!("POST /api/verify{query}"), &file).json();
@@ -275,15 +274,14 @@ fn running_console_refuses_forgery_of_an_ended_epoch() {
     let receipts = end_first_epoch(&cluster, &processes);
     let verify = |file: &[u8]| {
         until_found("the cluster answers in time", || {
-            let verdict = console.call("POST /api/verify", file).json();
+            let verdict = console.call("POST /api/verify?question=operation", file).json();
             (verdict["is_epoch_current"] == true).then_some(verdict)
         })
     };
     assert_eq!(verify(&receipts.forged)["is_valid"], false);
     let genuine = verify(&receipts.genuine);
     assert_eq!(genuine["is_valid"], true);
-    assert!(genuine["verdict"].to_string().contains("ENDED"), "{genuine}");
-    assert_eq!(genuine["has_warning"], true);
+    assert!(genuine["facts"].to_string().contains("signatures has ended"), "{genuine}");
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn receipt_of_a_history_still_verifies() {
     with_fixtures(KEY_HISTORY, |directory, expected| {
         let id = expected["ledger"]["cluster"].as_str().expect("text");
         let cluster = format!("--cluster cluster.toml --cluster-id {id}");
-        let claim = "--expect-key deal/fee --expect-value 100 --expect-consent admin-0";
+        let claim = "--question state --key deal/fee --value 100 --consent admin-0";
         run(directory, &format!("receipt verify receipt-of-history {cluster} {claim}"));
     });
 }
@@ -212,10 +212,10 @@ fn signed_files_still_verify() {
             ClusterFile::load(&directory.join("cluster.toml")).expect("a valid cluster file");
         let id = file.id().0;
         for (line, content) in [
-            ("receipt verify receipt", "paid"),
-            ("receipt verify receipt-of-consent", "status: executed"),
-            ("receipt verify receipt-of-refusal --expect-refusal", "refused"),
-            ("receipt verify receipt-of-read", "paid"),
+            ("receipt verify receipt --question change --key invoice --value paid", "paid"),
+            ("receipt verify receipt-of-consent --question operation", "status: executed"),
+            ("receipt verify receipt-of-refusal --question refusal", "refused"),
+            ("receipt verify receipt-of-read --question state --key invoice --value paid", "paid"),
             ("evidence verify evidence", "replica-3"),
         ] {
             let output =

@@ -127,24 +127,32 @@ describe('the console of a demo', () => {
     await page.getByText('Receipt saved.').waitFor();
     const receipt = await readFile(await (await downloading).path());
     const verifier = region('Verify a file');
-    await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.receipt', mimeType: 'application/octet-stream', buffer: receipt });
-    await verifier.getByText('The receipt is valid, and shows the key\'s whole history').waitFor();
-    await verifier.getByText('bolt/payments/daily-limit').first().waitFor();
+    const field = (label) => verifier.getByLabel(label, { exact: true });
+    const choose = () => verifier.locator('input[type=file]').setInputFiles({ name: 'limit.receipt', mimeType: 'application/octet-stream', buffer: receipt });
+    await field('Question').selectOption('history');
+    await field('Key').fill('bolt/payments/daily-limit');
+    await choose();
+    await verifier.getByText('The whole history of the key "bolt/payments/daily-limit"').waitFor();
     await checkLayout(page, 'data');
 
-    await verifier.getByLabel('Expected key').fill('bolt/payments/daily-limit');
-    await verifier.getByLabel('Expected value').fill('unlimited');
-    await verifier.getByLabel('Expected operation').selectOption('read');
-    await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.receipt', mimeType: 'application/octet-stream', buffer: receipt });
-    await verifier.getByText('Not what you expect.').waitFor();
-    await verifier.getByText('present state is NOT the expected one').waitFor();
+    await field('Question').selectOption('state');
+    await field('Value').fill('7500');
+    await choose();
+    await verifier.getByText('Not proven.').waitFor();
+    await verifier.getByText('NOT in the state that you asked about').waitFor();
+
+    await field('Value').fill('9000');
+    await field('Party (optional)').fill('acme');
+    await verifier.getByLabel('Maximum age').fill('1d');
+    await choose();
+    await verifier.getByText('held "9000" at').waitFor();
 
     const earlier = page.getByRole('group', { name: 'History' }).locator('tbody tr').nth(1);
-    await verifier.getByLabel('Expected value').fill('7500');
-    await verifier.getByLabel('Expected operation').selectOption('write');
-    await verifier.getByLabel('Expected revision').fill(await earlier.getAttribute('data-key'));
-    await verifier.locator('input[type=file]').setInputFiles({ name: 'limit.receipt', mimeType: 'application/octet-stream', buffer: receipt });
-    await verifier.getByText('has a LATER value').waitFor();
+    await field('Question').selectOption('change');
+    await field('Value').fill('7500');
+    await field('Revision (optional)').fill(await earlier.getAttribute('data-key'));
+    await choose();
+    await verifier.getByText('had been CHANGED again').waitFor();
 
     const changed = Buffer.from(receipt.toString('latin1').replace('9000', '9999'), 'latin1');
     assert.notDeepEqual(changed, receipt);
@@ -154,7 +162,7 @@ describe('the console of a demo', () => {
       return transfer;
     }, [...changed]);
     await page.locator('main').dispatchEvent('drop', { dataTransfer });
-    await verifier.getByText('Not valid.').waitFor();
+    await verifier.getByText('the receipt was changed').waitFor();
   });
 
   test('shows a proposal with its diff and approvals', async () => {

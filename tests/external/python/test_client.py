@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import quorate_client as qc
-from quorate_client import Delete, Expect, Get, Key, Put
+from quorate_client import Delete, Get, Key, Put, Question
 
 BANK = Path(__file__).resolve().parents[3] / "target/guests/bank-rust.wasm"
 
@@ -57,10 +57,14 @@ def test_history_items_and_events_tell_who_wrote(quorate):
     assert history.is_complete and history.present_revision is None
     assert deletion.is_deleted and deletion.consent == ["bolt", "acme"]
     assert (put.value, put.sha256) == (b"120", hashlib.sha256(b"120").hexdigest())
-    proof = quorate.verify(history.receipt, Expect.change("deals/fee", "120", consent=["acme", "bolt"], revision=agreed))
-    assert put.time <= proof.time and not proof.has_warning
+    verdict = quorate.verify(history.receipt, Question.change("deals/fee", "120", consent=["acme", "bolt"], revision=agreed))
+    assert put.time <= verdict.time and not verdict.is_cluster_restored
+    # acme has only read the history.
+    assert (verdict.party, verdict.consent) == ("bolt", ["acme", "bolt"])
     with pytest.raises(qc.NotProvenError):
-        quorate.verify(history.receipt, Expect.change("deals/fee", "120"))
+        quorate.verify(history.receipt, Question.state("deals/fee", "120"))
+    with pytest.raises(ImportError, match="Question.state"):
+        from quorate_client import Expect  # noqa: F401
 
     latest = acme.history("deals/fee", limit=1)
     earlier = acme.history("deals/fee", revision=latest.omitted_through_revision)
@@ -158,18 +162,18 @@ def test_calls_and_consent_have_receipts(quorate):
     bolt = quorate.client("bolt")
     code = hashlib.sha256(BANK.read_bytes()).hexdigest()
     called = acme.call("bank/", "issue bolt 5", code=code, receipt=True)
-    assert quorate.verify(called.receipt, Expect.call("bank/", "issue bolt 5", code=code, output="5")).time == called.time
+    assert quorate.verify(called.receipt, Question.call("bank/", "issue bolt 5", code=code, reply="5")).time == called.time
     with pytest.raises(qc.RefusedError, match="other code"):
         acme.call("bank/", "total", code="0" * 64)
     with pytest.raises(qc.ProgramRefusedError) as refusal:
         bolt.call("bank/", "transfer acme 6", receipt=True)
     assert refusal.value.reason == "insufficient funds"
-    quorate.verify(refusal.value.receipt, Expect.call("bank/", "transfer acme 6", party="bolt", refused=True))
+    quorate.verify(refusal.value.receipt, Question.call("bank/", "transfer acme 6", party="bolt", refused=True))
     with pytest.raises(qc.NotProvenError):
-        quorate.verify(refusal.value.receipt, Expect.call("bank/", "transfer acme 6"))
+        quorate.verify(refusal.value.receipt, Question.call("bank/", "transfer acme 6"))
 
     quorate.govern("policy", "set", "deals/", "consent", "--parties", "acme,bolt")
-    quorate.verify(acme.get_with_receipt("deals/fee").receipt, Expect.read("deals/fee", None))
+    quorate.verify(acme.get_with_receipt("deals/fee").receipt, Question.state("deals/fee", None))
     bolt.withdraw(acme.propose({"deals/fee": "900"}).number)
     proposed = acme.propose({"deals/fee": "120"}, replaces={"deals/fee": 0}, receipt=True)
     waiting = next(bolt.watch_requests())
@@ -178,7 +182,7 @@ def test_calls_and_consent_have_receipts(quorate):
     bolt.approve(waiting.number)
     with pytest.raises(qc.RefusedError):
         acme.propose({"deals/fee": "120"}, replaces={"deals/fee": 0})
-    agreed = Expect.change("deals/fee", "120", consent=["acme", "bolt"])
+    agreed = Question.change("deals/fee", "120", consent=["acme", "bolt"])
     quorate.verify(acme.request(waiting.number, receipt=True).receipt, agreed)
     with pytest.raises(qc.NotProvenError):
         quorate.verify(proposed.receipt, agreed)

@@ -1,10 +1,10 @@
-//! Each page of a random history, under true and false expectations (HI-6).
+//! Each page of a random history, under true and false claims (HI-6).
 //!
 //! The test keeps its own list of the changes that it makes. A page must never prove what that list
 //! contradicts, and must prove what is true if it shows the change.
 
 use crate::receipts::Store;
-use crate::support::{Cluster, client_key};
+use crate::support::{Cluster, ask, client_key};
 use quorate_core::name::Name;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
@@ -13,8 +13,7 @@ use quorate_kv::{
     ChangeCause, ConsentOperation, Edit, HistoryPage, HistoryQuery, KeyValue, KvOperation,
     KvOutcome, KvResult, MAX_SHOWN_VALUE_BYTES, StoreSummary,
 };
-use quorate_receipt::Expectation;
-use quorate_receipt::ProvedOperation;
+use quorate_receipt::{ExpectedValue, ProvedOperation, Question, authenticate};
 use quorate_state::{
     Base, ClientRecord, Moment, Owner, Policy, Protection, RawSnapshot, RequestLimits, State,
 };
@@ -37,30 +36,31 @@ struct Claim {
     revision: Option<u64>,
     value: Option<Blob>,
     consent: Vec<Name>,
+    party: Option<Name>,
 }
 
 impl Claim {
-    /// The verdict for each way to expect this claim; none where the receipt does not prove it.
-    fn verdicts(&self, key: &str, receipt: &ProvedOperation) -> Vec<Option<String>> {
-        let key = Blob::from(key);
-        let value = self.value.clone();
-        let consent = self.consent.clone();
-        let expectations = match self.revision {
-            Some(revision) => vec![Expectation::ChangeAt { revision, key, value, consent }],
-            None if consent.is_empty() => vec![
-                Expectation::Read { key: key.clone(), value: value.clone() },
-                Expectation::ChangeOrHistory { key, value },
-            ],
-            None => vec![Expectation::Change { key, value, consent }],
+    fn expected(&self, key: &str) -> ExpectedValue {
+        let mut expected = ExpectedValue::absent(key).with_consent(self.consent.clone());
+        expected.value = self.value.clone();
+        expected.party = self.party.clone();
+        expected
+    }
+
+    /// The verdict on this claim; none if the receipt does not prove it.
+    fn verdict(&self, key: &str, receipt: &ProvedOperation) -> Option<String> {
+        let expected = self.expected(key);
+        let question = match self.revision {
+            Some(_) => Question::Change { expected, revision: self.revision },
+            None => Question::State { expected, max_age: None },
         };
-        let verdict = |expected| {
-            receipt.require(expected).is_ok().then(|| receipt.report_meeting(expected).verdict())
-        };
-        expectations.iter().map(verdict).collect()
+        ask(receipt, &question).ok().map(|verdict| verdict.sentence().to_owned())
     }
 }
 
 struct Change {
+    /// The writer, or the last approver.
+    party: Name,
     value: Option<Blob>,
     consent: Vec<Name>,
 }
@@ -153,7 +153,9 @@ impl Run {
             }
         }
         assert_eq!(self.revision(), before + 1, "{operation:?} has no effect");
-        self.changes.insert(before + 1, Change { value, consent: approvers.map(party).collect() });
+        let last = party(approvers.clone().last().unwrap_or(author));
+        let consent = approvers.map(party).collect();
+        self.changes.insert(before + 1, Change { party: last, value, consent });
     }
 
     fn restore(&mut self) {
@@ -175,7 +177,9 @@ impl Run {
                     let first = random.below(PARTIES.into()) as u32;
                     let consent = (first..).map(|id| party(id % PARTIES)).take(count as usize);
                     let value = value.map(Blob::from);
-                    claims.push(Claim { revision, value, consent: consent.collect() });
+                    let author = random.below(PARTIES.into()) as u32;
+                    let party = random.in_thousand(300).then(|| party(author));
+                    claims.push(Claim { revision, value, consent: consent.collect(), party });
                 }
             }
         }
@@ -196,8 +200,11 @@ impl Run {
         if !claim.consent.iter().all(|party| change.consent.contains(party)) {
             return Finding::NoConsent;
         }
+        if claim.party.as_ref().is_some_and(|party| *party != change.party) {
+            return Finding::OtherParty;
+        }
         let claims_absence = claim.revision.is_none() && claim.value.is_none();
-        if claims_absence && claim.consent.is_empty() {
+        if claims_absence && claim.consent.is_empty() && claim.party.is_none() {
             return Finding::Proven;
         }
         let Some(shown) = page.changes().find(|shown| shown.revision == revision) else {
@@ -215,17 +222,37 @@ impl Run {
     /// A verdict must not let an old or a restored change pass for more than it is.
     fn assert_warnings(&self, claim: &Claim, verdict: &str) {
         if claim.revision.is_some() {
-            let fate = match self.present() {
-                None => "is ABSENT",
-                present if present == claim.revision => "still has that value",
-                Some(_) => "has a LATER value",
+            let fate = match (self.present(), &claim.value) {
+                (None, None) => "and did not exist",
+                (None, Some(_)) => "but had been DELETED",
+                (Some(_), None) => "but EXISTED again",
+                (present, Some(_)) if present == claim.revision => "and still had it",
+                (Some(_), Some(_)) => "but had been CHANGED again",
             };
             assert!(verdict.contains(fate), "{verdict}");
         }
-        if Some(self.subject_of(claim)) < self.restored_at {
-            assert!(verdict.contains("RESTORE"), "{verdict}");
-        } else {
-            assert!(!verdict.contains("before a RESTORE"), "{verdict}");
+        assert_eq!(verdict.contains("restored cluster"), self.restored_at.is_some(), "{verdict}");
+    }
+
+    /// Without a revision, a change is proven exactly if it is proven for some revision.
+    fn check_change_at_any_revision(&self, claim: &Claim, receipt: &ProvedOperation) {
+        let is_proven = |revision| {
+            ask(receipt, &Question::Change { expected: claim.expected(KEY), revision }).is_ok()
+        };
+        let at_some_revision = self.changes.keys().any(|revision| is_proven(Some(*revision)));
+        assert_eq!(is_proven(None), at_some_revision, "{claim:?}");
+    }
+
+    /// The question for the history passes only for a page that leaves nothing out.
+    fn check_whole_history(&self, receipt: &ProvedOperation, is_only_page: bool) {
+        let ask_about =
+            |key: &str| ask(receipt, &Question::History { key: key.into(), max_age: None });
+        assert!(ask_about(OTHER_KEY).is_err());
+        assert_eq!(ask_about(KEY).is_ok(), is_only_page);
+        if ask_about(KEY).is_ok_and(|verdict| verdict.sentence().contains("whole history")) {
+            let page = receipt.history().expect("a history").page;
+            assert_eq!(page.changes().count(), self.changes.len());
+            assert_eq!(self.restored_at, None);
         }
     }
 
@@ -235,25 +262,25 @@ impl Run {
         let limit = random.below(4) as u32;
         let first = if random.in_thousand(700) { 0 } else { random.between(1, self.revision()) };
         let mut next = Some(first);
+        receipt.is_cluster_restored = self.restored_at.is_some();
         while let Some(until) = next {
             let query = HistoryQuery { key: KEY.into(), until, limit };
             let read = KvOperation::History(query.clone());
             receipt.operation = read.to_bytes().into();
             receipt.result = self.execute(0, &read).to_bytes().into();
             let page = receipt.history().expect("the read is allowed").page;
-            if receipt.report().verdict().contains("whole history") {
-                assert_eq!(page.changes().count(), self.changes.len());
-                assert_eq!(self.restored_at, None);
-            }
+            self.check_whole_history(receipt, until == 0 && page.next.is_none());
             for claim in self.claims(random) {
                 let finding = self.judge(&claim, &query, &page);
-                for verdict in claim.verdicts(KEY, receipt) {
-                    let is_proven = finding == Finding::Proven;
-                    assert_eq!(verdict.is_some(), is_proven, "{finding:?}: {claim:?} in {page:?}");
-                    if let Some(verdict) = verdict {
-                        self.assert_warnings(&claim, &verdict);
-                        assert!(claim.verdicts(OTHER_KEY, receipt).iter().all(Option::is_none));
-                    }
+                let verdict = claim.verdict(KEY, receipt);
+                let is_proven = finding == Finding::Proven;
+                assert_eq!(verdict.is_some(), is_proven, "{finding:?}: {claim:?} in {page:?}");
+                if let Some(verdict) = verdict {
+                    self.assert_warnings(&claim, &verdict);
+                    assert_eq!(claim.verdict(OTHER_KEY, receipt), None);
+                }
+                if claim.revision.is_none() {
+                    self.check_change_at_any_revision(&claim, receipt);
                 }
                 findings.push(finding);
             }
@@ -271,6 +298,7 @@ enum Finding {
     NoSuchChange,
     OtherValue,
     NoConsent,
+    OtherParty,
     // These are true, but the page would look the same if they were false.
     NotOnThisPage,
     MayHaveComeBack,
@@ -283,8 +311,7 @@ fn page_proves_exactly_the_true_claims_that_it_shows() {
 
     // Other tests cover the signatures, so this one puts each page into the same verified receipt.
     let file = Store::new(Cluster::new()).execute(&KvOperation::Revision.to_bytes(), client_key());
-    let mut receipt = quorate_receipt::verify(&Cluster::new().verifier, &file.to_bytes())
-        .expect("a genuine receipt");
+    let mut receipt = authenticate(&Cluster::new().verifier, &file).expect("a genuine receipt");
     let mut findings = Vec::new();
     for seed in 0..60 {
         println!("seed {seed}");
@@ -307,6 +334,7 @@ fn page_proves_exactly_the_true_claims_that_it_shows() {
         NoSuchChange,
         OtherValue,
         NoConsent,
+        OtherParty,
         NotOnThisPage,
         MayHaveComeBack,
         ConsentForgotten,

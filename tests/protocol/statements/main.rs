@@ -6,7 +6,7 @@
 //! `tests/protocol/messages` covers Ed25519.
 
 mod evidence;
-mod expectations;
 mod histories;
+mod questions;
 mod receipts;
 mod support;

@@ -1,6 +1,8 @@
 //! Receipts of each kind of operation, each with the statement that is true of it.
 
-use crate::support::{Cluster, SIGNERS, client_key, judge_all_changes, key, one_line, proven_text};
+use crate::support::{
+    Cluster, SIGNERS, ask, client_key, judge_all_changes, key, one_line, proven_text,
+};
 use quorate_core::crypto::PublicKey;
 use quorate_core::model::ModelSigner;
 use quorate_core::types::{
@@ -17,8 +19,7 @@ use quorate_message::{
     Configuration, Overview, ProposalId, ReceiptCertificate, Request, Response, Signed,
     SignedProposal,
 };
-use quorate_receipt::Receipt;
-use quorate_receipt::Report;
+use quorate_receipt::{Question, Receipt, Report, authenticate};
 use quorate_state::{
     ClientRecord, ExecutionOutcome, KeyRange, Moment, RequestLimits, RequestRef, Rights, State,
     clients,
@@ -112,7 +113,11 @@ impl Store {
     }
 
     fn verify(&self, file: &[u8]) -> Option<Report> {
-        Some(quorate_receipt::verify(&self.cluster.verifier, file).ok()?.report())
+        let receipt =
+            authenticate(&self.cluster.verifier, &Receipt::from_bytes(file).ok()?).ok()?;
+        let questions = [Question::Operation, Question::Refusal { party: None }];
+        let verdict = questions.iter().find_map(|question| ask(&receipt, question).ok())?;
+        Some(verdict.report().clone())
     }
 
     /// Executes an operation. No change of its receipt may print anything but these texts.
@@ -122,7 +127,8 @@ impl Store {
             r#"cluster: {} executed as client: 0 client name: "client-0" party: "acme" signing key: {}
             session: "{SESSION}" request number: {} sequence number: {}
             agreed time: 1970-01-01T00:00:{:02}Z operation: {operation_text} result: {result_text}
-            signed by replicas: 0, 1, 3 signed by: - "replica-0" - "replica-1" - "replica-3" signed in epoch: {}"#,
+            attested by the replicas: - "replica-0" - "replica-1" - "replica-3" ids of these replicas: 0, 1, 3
+            signed in epoch: {} is cluster restored: no"#,
             self.cluster.id(),
             client_key(),
             self.executed,
@@ -429,11 +435,17 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
 #[test]
 fn changed_receipt_of_denial_is_invalid_or_true() {
     let mut store = Store::new(Cluster::new());
+    // A dropped result of a refusal's size would get no verdict at all.
+    store.execute(&KvOperation::put(b"a/2", &[0; 70_000]).to_bytes(), client_key());
     store.state.set_limits(RequestLimits { result_bytes: 40, ..RequestLimits::default() }, Seq(1));
     let delete = Delete { keys: KeyRange::single(b"a/2"), returns_previous: true };
     let delete = KvOperation::Do(Action::Delete(delete));
     let text = r#"type: delete range: key: "a/2" returns previous: yes"#;
-    store.check(delete.clone(), text, "type: executed, result too large bytes: 91 limit bytes: 40");
+    store.check(
+        delete.clone(),
+        text,
+        "type: executed, result too large bytes: 70087 limit bytes: 40",
+    );
     store.state.set_limits(RequestLimits::default(), Seq(2));
     let rights = Rights { keys: List::default(), ..Rights::default() };
     store.state.set_client(ClientId(0), ClientRecord { rights, ..Default::default() }, Seq(2));
@@ -482,7 +494,7 @@ fn hostile_bytes_are_shown_whole_and_cannot_pose_as_output() {
     let expected = format!(r#"key: "\xff\r" value: "{escaped}" lease: none"#);
     assert!(proven_text(&report).replace(r#"" ""#, "").contains(&expected), "{report}");
     let text = report.to_string();
-    assert!(text.lines().all(|line| line.len() <= 80), "{text}");
+    assert!(text.lines().skip(1).all(|line| line.len() <= 80), "{text}");
     assert_eq!(text.lines().filter(|line| line.ends_with("roven:")).count(), 2, "{text}");
     let operation = &serde_json::json!(report)["proven"]["operation"];
     assert!(

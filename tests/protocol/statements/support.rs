@@ -3,14 +3,14 @@
 use quorate_core::crypto::PublicKey;
 pub use quorate_core::hex::hex;
 use quorate_core::model::{Model, ModelSigner, public_keys};
-use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_core::types::{Digest, ReplicaId, Seq, Timestamp};
 use quorate_core::wire::{self, List};
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::{
     ActiveEpoch, Body, Checkpoint, CheckpointCertificate, Configuration, EpochProof, Genesis,
     Parameters, Signed, Verified, Verifier,
 };
-use quorate_receipt::Report;
+use quorate_receipt::{NotProvenError, ProvedOperation, Question, Report, Verdict};
 use quorate_state::state::system_key;
 use quorate_state::{KeyRange, Tree};
 use std::sync::Arc;
@@ -93,6 +93,19 @@ impl Cluster {
             .expect("a quorum")
             .into_inner()
     }
+}
+
+/// Asks a question of a genuine receipt, at the moment when it was made.
+pub fn ask(receipt: &ProvedOperation, question: &Question) -> Result<Verdict, NotProvenError> {
+    ask_at(receipt, question, receipt.time)
+}
+
+pub fn ask_at(
+    receipt: &ProvedOperation,
+    question: &Question,
+    now: Timestamp,
+) -> Result<Verdict, NotProvenError> {
+    Verdict::of(receipt.clone(), question, now)
 }
 
 /// Verifies the file and its copies with one changed byte, and lets `judge` see every accepted one.

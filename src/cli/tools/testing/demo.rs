@@ -99,7 +99,7 @@ impl Demo {
         narrate!(output, "  {binary} receipt verify {} \\", quote(&check.receipt));
         narrate!(output, "    --cluster {} \\", quote(&check.cluster_file));
         narrate!(output, "    --cluster-id {} \\", check.cluster_id);
-        narrate!(output, "    {}", ReceiptCheck::EXPECTATION.join(" "));
+        narrate!(output, "    {}", ReceiptCheck::QUESTION);
         if self.once {
             return output.print("", &servers.check_writes().await?);
         }

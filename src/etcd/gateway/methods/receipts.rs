@@ -9,14 +9,13 @@ use http::{Request, Response};
 use quorate_admin::governance::policies::ListedPolicy;
 use quorate_admin::governance::{QueryError, policies};
 use quorate_client::internal::{KnownEpochs, current_epoch, learn_current_epoch};
-use quorate_client::verify::{
-    ClientId, ClusterId, Expectation, Name, ReceiptVerifier, VerifyError,
-};
+use quorate_client::verify::{ClientId, ClusterId, Name, ReceiptVerifier, VerifyError};
 use quorate_client::{Client, Error, Receipted, Written};
 use quorate_kv::{Action, KvOperation, KvOutcome, Range};
-use quorate_receipt::{CallOptions, ExpectationOptions};
+use quorate_receipt::QuestionOptions;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
@@ -44,30 +43,30 @@ struct ToVerify {
     receipt: Base64,
     #[serde(default, deserialize_with = "not_null")]
     cluster_id: Option<String>,
-    #[serde(default, deserialize_with = "not_null")]
-    expect_key: Option<Base64>,
-    #[serde(default, deserialize_with = "not_null")]
-    expect_value: Option<Base64>,
-    #[serde(default, deserialize_with = "not_null")]
-    expect_consent: Option<Vec<String>>,
-    #[serde(default, deserialize_with = "not_null")]
-    expect_revision: Option<u64>,
     #[serde(default)]
-    expect_absent: bool,
+    question: String,
+    #[serde(default, deserialize_with = "not_null")]
+    key: Option<Base64>,
+    #[serde(default, deserialize_with = "not_null")]
+    value: Option<Base64>,
     #[serde(default)]
-    expect_read: bool,
-    #[serde(default)]
-    expect_refusal: bool,
+    absent: bool,
     #[serde(default, deserialize_with = "not_null")]
-    expect_call: Option<Base64>,
+    consent: Option<Vec<String>>,
     #[serde(default, deserialize_with = "not_null")]
-    expect_code: Option<String>,
+    party: Option<String>,
     #[serde(default, deserialize_with = "not_null")]
-    expect_party: Option<String>,
+    revision: Option<u64>,
     #[serde(default, deserialize_with = "not_null")]
-    expect_input: Option<Base64>,
+    max_age_ms: Option<u64>,
     #[serde(default, deserialize_with = "not_null")]
-    expect_output: Option<Base64>,
+    prefix: Option<Base64>,
+    #[serde(default, deserialize_with = "not_null")]
+    code: Option<String>,
+    #[serde(default, deserialize_with = "not_null")]
+    input: Option<Base64>,
+    #[serde(default, deserialize_with = "not_null")]
+    reply: Option<Base64>,
 }
 
 /// A null is usually a variable that the caller forgot to set. It must not switch a check off.
@@ -89,7 +88,7 @@ pub(crate) async fn respond(gateway: &Gateway, request: Request<Body>) -> Respon
 async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Reply, Status> {
     let (parts, body) = request.into_parts();
     let body = json::read_body(gateway, body).await?;
-    // If it were ignored, an expectation in the query would check nothing.
+    // If it were ignored, a question in the query would check nothing.
     if parts.uri.query().is_some() {
         return Err(invalid(
             "this method takes no query string: put all fields into the JSON body",
@@ -229,28 +228,26 @@ fn reply(
 /// command does.
 async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
     let client = gateway.0.client.client();
-    let options = ExpectationOptions {
-        key: request.expect_key.map(|key| key.0),
-        value: request.expect_value.map(|value| value.0),
-        consent: request.expect_consent.as_deref().map(parse_parties).transpose()?,
-        revision: request.expect_revision,
-        is_absent: request.expect_absent,
-        is_read: request.expect_read,
-        is_refusal: request.expect_refusal,
-        call: CallOptions {
-            prefix: request.expect_call.map(|prefix| prefix.0),
-            code: request.expect_code.map(|code| code.parse()).transpose().map_err(invalid)?,
-            party: request.expect_party.map(|party| party.parse()).transpose().map_err(invalid)?,
-            input: request.expect_input.map(|input| input.0),
-            output: request.expect_output.map(|output| output.0),
-        },
+    let options = QuestionOptions {
+        key: request.key.map(|key| key.0),
+        value: request.value.map(|value| value.0),
+        is_absent: request.absent,
+        consent: request.consent.as_deref().map(parse_parties).transpose()?,
+        party: request.party.map(|party| party.parse()).transpose().map_err(invalid)?,
+        revision: request.revision,
+        max_age: request.max_age_ms.map(Duration::from_millis),
+        prefix: request.prefix.map(|prefix| prefix.0),
+        code: request.code.map(|code| code.parse()).transpose().map_err(invalid)?,
+        input: request.input.map(|input| input.0),
+        reply: request.reply.map(|reply| reply.0),
     };
-    let expected = Expectation::try_from(options).map_err(invalid)?;
+    let kind = request.question.parse().map_err(invalid)?;
+    let question = options.into_question(kind).map_err(invalid)?;
     if let Some(id) = &request.cluster_id {
         require_cluster(client, id)?;
     }
     // The end of an epoch refutes forgeries for later numbers. Those for its own numbers cannot be
-    // told from genuine files, so the verdict only says that the epoch has ended.
+    // told from genuine files, so the report only says that the epoch has ended.
     learn_current_epoch(client).await.map_err(|error| errors::of(&error))?;
     let permit = VERIFICATIONS.acquire().await;
     let epochs = KnownEpochs::of(client).await.map_err(|error| errors::of(&error))?;
@@ -259,13 +256,13 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
         let genesis = epochs.into_genesis();
         let current_epoch = genesis.latest_epoch().number();
         let verifier = ReceiptVerifier::from_genesis(genesis);
-        let statement =
-            verifier.verify(&request.receipt.0, &expected).map_err(|error| match error {
+        let verdict =
+            verifier.verify(&request.receipt.0, &question).map_err(|error| match error {
                 // The receipt may be genuine, so this must not look like a verdict.
                 VerifyError::Version(_) => Status::unimplemented(error.to_string()),
                 _ => invalid(error),
             })?;
-        let mut report = json!(statement.report_meeting(&expected));
+        let mut report = json!(verdict.report());
         report["current_epoch"] = json!(current_epoch);
         Ok(report)
     });

@@ -2,11 +2,11 @@
 
 use super::AuditError;
 use quorate_core::panic_guard::catch_panic;
-use quorate_core::types::Seq;
+use quorate_core::types::{Seq, Timestamp};
 use quorate_ledger::format::LedgerFileKind;
 use quorate_ledger::{BatchStatus, LedgerAudit, ReplayEvent, Stretch};
 use quorate_receipt::fields;
-use quorate_receipt::{Describe, FieldValue, Fields, Report, or_else, report_signed};
+use quorate_receipt::{Describe, FieldValue, Fields, Report, or_else};
 use quorate_state::{RawService, RawSnapshot};
 
 /// What the records so far contained.
@@ -69,16 +69,16 @@ impl Totals {
             executed_operations: self.operations,
             membership_and_client_changes: self.changes,
         };
-        let end = "Later batches may exist. A file or directory that was cut off and\n\
-            rewritten cannot be detected offline.";
-        let epoch_end = replay.verifier().epoch().proven_end();
-        Ok(match audit.kind() {
+        let end = "Later batches may exist. A file or directory that was cut off is still\n\
+            valid, so check that it reaches as far as you need.";
+        let report = match audit.kind() {
             LedgerFileKind::Ledger => {
                 let gaps = "Nothing is known about the operations in the missing batches.";
                 let missing = fields! { missing_batches: stretches(audit, BatchStatus::Missing) };
                 let gaps = fields! {}.and_if(coverage.gaps().next().is_some(), fields! { gaps });
                 let not_proven = gaps.and(not_proven).and(fields! { end });
-                report_signed("ledger", epoch_end, proven.and(missing).and(computed), not_proven)
+                Report::new("ledger", proven.and(missing).and(computed), not_proven)
+                    .with_verdict(describe_extent(audit, agreed.time))
             }
             kind @ (LedgerFileKind::Snapshot | LedgerFileKind::Disk) => {
                 let state = coverage.gaps().next_back().map(|gap| gap.last);
@@ -101,9 +101,26 @@ impl Totals {
                 };
                 let not_proven =
                     not_proven.and_if(kind == LedgerFileKind::Disk, disk).and(fields! { end });
-                report_signed("snapshot", epoch_end, proven, not_proven)
+                Report::new("snapshot", proven, not_proven)
             }
-        })
+        };
+        let epoch = replay.verifier().epoch();
+        Ok(report.signed_by_quorum(epoch.proven_end(), epoch.genesis().origin.is_some()))
+    }
+}
+
+/// The keeper of a ledger can leave batches out, so the verdict says which ones are there.
+fn describe_extent(audit: &LedgerAudit, time: Timestamp) -> String {
+    let last = audit.coverage().reached();
+    let time = time.rounded();
+    match audit.coverage().gaps().next_back() {
+        None if last == Seq::GENESIS => "The ledger is valid, but has no batch.".to_owned(),
+        None => format!("The ledger is valid, and has every batch up to number {last} at {time}."),
+        Some(gap) => format!(
+            "The ledger is valid, and ends with batch {last} at {time}, but LACKS batches up to \
+             number {}.",
+            gap.last
+        ),
     }
 }
 

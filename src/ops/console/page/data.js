@@ -185,7 +185,7 @@ function historyTable({ refusal, lines, omitted_through_revision: omitted, is_cl
   if (refusal) return notice('warn', 'No history.', refusal);
   return [
     h('div.history', table('History', columns('Revision, time (UTC)', 'Value', 'Party, client', 'Consent'), lines.map(historyRow))),
-    isRestored && h('p.caption', 'Only this cluster\'s founders vouch for the changes before its restore, and some may be lost.'),
+    isRestored && h('p.caption', 'This cluster began with a restore. Only its founders vouch for the restored lines, which need not be marked, and some changes may be lost.'),
     omitted !== null && h('p.caption', 'For earlier changes, run ', h('code', 'quorate history'), '.'),
   ];
 }
@@ -203,27 +203,67 @@ function keyFacts(key, { item, history }, download) {
   ];
 }
 
-/** The query that states what the file must prove. Without a key, anything but a refusal is valid. */
-function expectation({ key, value, consent, revision, isRead }) {
-  const fields = new URLSearchParams();
-  if (key !== '' || value !== '') {
-    fields.set('expect_key', toHex(key));
-    fields.set('expect_value', toHex(value));
-  }
-  if (consent !== '') fields.set('expect_consent', consent);
-  if (revision !== '') fields.set('expect_revision', revision.replace(/(?<=\d),(?=\d{3})/g, ''));
-  if (isRead) fields.set('expect_read', 'true');
-  return `?${fields}`;
+/** The questions that a receipt can answer, each with the fields that it takes. */
+const QUESTIONS = {
+  state: ['What did a key hold recently, and who agreed?', 'key', 'value', 'absent', 'consent', 'party', 'max_age'],
+  change: ['Was a change made at some time?', 'key', 'value', 'absent', 'consent', 'party', 'revision'],
+  history: ['What is the history of a key?', 'key', 'max_age'],
+  call: ['Did a program accept a call?', 'prefix', 'code', 'party', 'input', 'reply'],
+  refusal: ['Was an operation or a call refused?', 'party', 'prefix', 'code', 'input', 'reply'],
+  operation: ['Is this receipt or evidence genuine?'],
+};
+
+const FIELDS = {
+  key: { label: 'Key', encode: toHex },
+  value: { label: 'Value', encode: toHex },
+  consent: { label: 'Consent of, e.g. acme,bolt (optional)' },
+  party: { label: 'Party (optional)' },
+  max_age: { label: 'Maximum age, e.g. 10m (optional)' },
+  revision: { label: 'Revision (optional)', encode: (text) => text.replace(/(?<=\d),(?=\d{3})/g, '') },
+  prefix: { label: 'Prefix of the program', encode: toHex },
+  code: { label: 'SHA-256 of its code (optional)' },
+  input: { label: 'Input (optional)', encode: toHex },
+  reply: { label: 'Reply (optional)', encode: toHex },
+};
+
+/** The form in which the user chooses a question. It shows only the fields of that question. */
+function questionForm(oninput) {
+  const inputs = Object.fromEntries(Object.entries(FIELDS).map(([name, { label }]) =>
+    [name, h('input', { type: 'search', 'aria-label': label, placeholder: label, spellcheck: 'false' })]));
+  const absent = h('input', { type: 'checkbox' });
+  const controls = { ...inputs, absent: h('label.row', absent, 'The key is absent, or was deleted') };
+  const choice = h('select', { 'aria-label': 'Question' },
+    Object.entries(QUESTIONS).map(([value, [text]]) => h('option', { value }, text)));
+  const chosenFields = () => QUESTIONS[choice.value].slice(1);
+  const fields = h('div.stack');
+  const showFields = () => fields.replaceChildren(...chosenFields().map((name) => controls[name]));
+  choice.addEventListener('change', showFields);
+  showFields();
+
+  const query = () => {
+    const parameters = new URLSearchParams({ question: choice.value });
+    for (const name of chosenFields()) {
+      const text = inputs[name]?.value ?? '';
+      // A key can hold the empty value.
+      const isGiven = text !== '' || (name === 'value' && !absent.checked);
+      if (isGiven) parameters.set(name, FIELDS[name].encode?.(text) ?? text);
+      if (name === 'absent' && absent.checked) parameters.set(name, 'true');
+    }
+    return parameters;
+  };
+  return { element: h('div.stack', { oninput }, choice, fields), query };
 }
 
 async function verify(file, query) {
   if (file.size > MAX_FILE_BYTES) return notice('bad', 'Not checked.', `${file.name} is too large to be a receipt or evidence.`);
   try {
-    const result = await post(`verify${query}`, file);
-    if (result.kind === null) return notice('bad', 'Not valid.', `${file.name}: ${result.problem}`);
-    const tone = result.has_warning ? 'warn' : 'good';
+    const result = await post(`verify?${query}`, file);
+    if (!result.is_valid) return notice('bad', 'Not proven.', `${file.name}: ${result.problem}`);
+    // These two questions accept almost any file, so their answer must not look like an approval.
+    const isSpecific = !['operation', 'refusal'].includes(query.get('question'));
+    const tone = isSpecific ? 'good' : 'idle';
     return [
-      result.is_valid ? notice(tone, result.verdict, file.name) : notice('bad', 'Not what you expect.', `${file.name}: ${result.problem}`),
+      notice(result.is_cluster_restored ? 'warn' : tone, result.verdict, file.name),
       !result.is_epoch_current && notice('warn', 'The cluster did not answer.', 'If its epoch has changed meanwhile, replicas that have left could have made this file.'),
       h('div.rows', facts(result.facts)),
     ];
@@ -235,24 +275,16 @@ async function verify(file, query) {
 function verifier() {
   const outcome = h('div.stack', { role: 'status' });
   let latest = null;
-  // A verdict must not stay beside an expectation for which it was not given.
-  const oninput = () => {
+  // A verdict must not stay beside a question for which it was not given.
+  const form = questionForm(() => {
     latest = null;
     patch(outcome, []);
-  };
-  const field = (label) => h('input', { type: 'search', 'aria-label': label, placeholder: `${label} (optional)`, spellcheck: 'false', oninput });
-  const key = field('Expected key');
-  const value = field('Expected value');
-  const consent = field('Expected consent, e.g. acme,bolt');
-  const revision = field('Expected revision in a history');
-  const kind = h('select', { 'aria-label': 'Expected operation', oninput },
-    h('option', { value: 'write' }, 'Expect a write of the key'), h('option', { value: 'read' }, 'Expect a read of the key'));
+  });
   const check = async (file) => {
     if (!file) return;
     latest = file;
     patch(outcome, loading('Verifying…'));
-    const query = expectation({ key: key.value, value: value.value, consent: consent.value, revision: revision.value, isRead: kind.value === 'read' });
-    const result = await verify(file, query);
+    const result = await verify(file, form.query());
     if (latest === file) patch(outcome, result);
   };
   const onchange = async ({ target }) => {
@@ -261,7 +293,7 @@ function verifier() {
   };
   const zone = h('label.drop', h('input.unseen', { type: 'file', onchange }),
     h('strong', 'Drop a receipt or evidence'), h('span.muted', 'or choose a file. It is not sent to any replica.'));
-  const element = card('Verify a file', null, key, value, consent, revision, kind, zone, outcome);
+  const element = card('Verify a file', null, form.element, zone, outcome);
   // The whole view accepts the file: a near miss would make the browser leave the page to open it.
   const onDrag = (event) => {
     if (!element.isConnected || !event.dataTransfer.types.includes('Files')) return;

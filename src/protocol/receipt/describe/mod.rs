@@ -6,5 +6,6 @@
 pub(crate) mod commands;
 pub(crate) mod evidence;
 pub(crate) mod executed;
+pub(crate) mod history;
 pub(crate) mod operations;
 mod policies;

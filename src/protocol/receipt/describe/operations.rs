@@ -4,9 +4,8 @@
 //! exist, and a keys-only read returns empty values. A field that the operation did not ask for is
 //! left out. A result that does not fit its operation is shown as bytes.
 
+use super::history;
 use super::policies::{self, describe_request};
-use crate::file::ProvedOperation;
-use crate::history;
 use crate::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
@@ -15,7 +14,6 @@ use quorate_kv::{
     Item, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, LimitError, Put,
     Range, Relation, Sort, Target, WatchQuery,
 };
-use quorate_message::Command;
 use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
 
@@ -375,16 +373,6 @@ fn describe_limit(limit: &LimitError) -> (&'static str, Fields) {
             ("lease too heavy", fields! { lease: FieldValue::Lease(*lease), limit: max })
         }
         LimitError::LeaseTtl { max } => ("lease TTL too long", fields! { limit: max }),
-    }
-}
-
-/// A few words on why the operation of a receipt was refused.
-pub(crate) fn refusal_reason(receipt: &ProvedOperation) -> &'static str {
-    match KvResult::from_bytes(&receipt.result) {
-        Ok(KvResult::Refused(refusal)) if !Command::is_one(&receipt.operation) => {
-            name_of_refusal(&refusal)
-        }
-        Ok(_) | Err(_) => "not by the key-value store",
     }
 }
 

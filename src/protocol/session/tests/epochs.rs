@@ -302,9 +302,8 @@ fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
     assert!(authenticate(&verifier(4), &forged).is_ok());
     let refusal = InvalidReceipt::Certificate(Reject::ContradictsClusterFile);
     assert_eq!(authenticate(&current, &forged), Err(refusal));
-    for (verifier, has_ended) in [(verifier(4), false), (current, true)] {
-        let statement = quorate_receipt::verify(&verifier, &last.to_bytes()).expect("valid");
-        assert_eq!(statement.report().to_string().contains("ENDED"), has_ended);
+    for (verifier, end) in [(verifier(4), None), (current, Some(CHECKPOINT))] {
+        assert_eq!(authenticate(&verifier, &last).expect("valid").epoch_end, end);
     }
 }
 

@@ -39,6 +39,23 @@ impl Release {
         fs::canonicalize(&path).unwrap_or_else(|error| panic!("{self} is not at {path}: {error}"))
     }
 
+    /// The command that asks this question of a receipt, in the spelling of this release.
+    pub fn verify_command(self, file: &str, question: &str) -> String {
+        let options = match self {
+            Release::Current => format!("--question {question}"),
+            Release::Oldest | Release::Previous => {
+                let options = question.replace(" --", " --expect-");
+                let (kind, options) = options.split_once(' ').unwrap_or((question, ""));
+                match kind {
+                    "state" => format!("--expect-read {options}"),
+                    "refusal" => "--expect-refusal".to_owned(),
+                    _ => options.replace("--expect-prefix", "--expect-call"),
+                }
+            }
+        };
+        format!("receipt verify {file} {options}")
+    }
+
     pub fn other(self) -> Release {
         match self {
             Release::Oldest | Release::Previous => Release::Current,

@@ -87,15 +87,21 @@ async fn policies(directory: &Directory) -> Value {
 
 /// All releases verify the first receipt. The oldest one cannot judge that of a history (EP-22).
 pub async fn verify_receipts(directory: &Directory) {
-    let claim = "--expect-key founded --expect-value yes";
+    let claim = "change --key founded --value yes";
     for release in Release::ALL {
-        directory.run(release, &format!("receipt verify first.receipt {claim}")).await;
+        directory.run(release, &release.verify_command("first.receipt", claim)).await;
     }
     let operation = KvOperation::History(HistoryQuery::of("founded"));
     let read = directory.client("0").await.execute_with_receipt(operation).await;
     let receipt = read.expect("a result").receipt.expect("a receipt");
     fs::write(directory.path().join("history.receipt"), receipt.to_bytes()).expect("a new file");
-    run_with_all(directory, &format!("receipt verify history.receipt {claim}")).await;
+    let verify = |release: Release| {
+        release.verify_command("history.receipt", "state --key founded --value yes")
+    };
+    for release in Release::BOTH {
+        directory.run(release, &verify(release)).await;
+    }
+    require_oldest_refuses(directory, &verify(Oldest)).await;
 }
 
 /// Each release executes all batches again, and compares its states with the checkpoints. That

@@ -106,23 +106,24 @@ impl<'a> Users<'a> {
         let prove = async |code, line: String, claim: String| {
             directory.expect(release, code, &format!("{line} --receipt receipt")).await;
             for verifier in Release::ALL {
-                directory.run(verifier, &format!("receipt verify receipt {claim}")).await;
+                directory.run(verifier, &verifier.verify_command("receipt", &claim)).await;
             }
             std::fs::remove_file(directory.path().join("receipt")).expect("a receipt");
         };
-        let has = |prefix, value| format!("--expect-key {prefix}{name} --expect-value {value}");
+        let has = |prefix, value| format!("change --key {prefix}{name} --value {value}");
 
         prove(0, format!("put once/{name} first {AS_ACME}"), has("once/", "first")).await;
-        prove(1, format!("put once/{name} second {AS_ACME}"), "--expect-refusal".into()).await;
+        prove(1, format!("put once/{name} second {AS_ACME}"), "refusal".into()).await;
 
         // The program writes the name of its caller.
-        prove(0, format!("call count/ p{name} {AS_BOLT}"), "--expect-call count/".into()).await;
-        prove(0, format!("get count/{name}"), has("count/", "bolt") + " --expect-read").await;
+        prove(0, format!("call count/ p{name} {AS_BOLT}"), "call --prefix count/".into()).await;
+        prove(0, format!("get count/{name}"), format!("state --key count/{name} --value bolt"))
+            .await;
 
         let propose = format!("consent propose --put deals/{name} agreed {AS_ACME}");
         let request = directory.run(release.other(), &propose).await;
         let approve = format!("consent approve {} {AS_BOLT}", request["number"]);
-        prove(0, approve, has("deals/", "agreed") + " --expect-consent acme,bolt").await;
+        prove(0, approve, has("deals/", "agreed") + " --consent acme,bolt").await;
 
         let granted = directory.run(release, "lease grant 1h").await;
         let lease = granted["lease"].as_str().expect("an id");

@@ -1,0 +1,186 @@
+//! A [`Question`] as the flat list of options that the command line, HTTP and Python have in common.
+
+use crate::{ExpectedCall, ExpectedValue, Question};
+use quorate_core::name::Name;
+use quorate_core::types::Digest;
+use quorate_core::wire::Blob;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// The names by which users choose a question.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum QuestionKind {
+    State,
+    Change,
+    History,
+    Call,
+    Refusal,
+    Operation,
+}
+
+impl QuestionKind {
+    pub const ALL: [QuestionKind; 6] = [
+        QuestionKind::State,
+        QuestionKind::Change,
+        QuestionKind::History,
+        QuestionKind::Call,
+        QuestionKind::Refusal,
+        QuestionKind::Operation,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            QuestionKind::State => "state",
+            QuestionKind::Change => "change",
+            QuestionKind::History => "history",
+            QuestionKind::Call => "call",
+            QuestionKind::Refusal => "refusal",
+            QuestionKind::Operation => "operation",
+        }
+    }
+
+    pub fn about(self) -> &'static str {
+        match self {
+            QuestionKind::State => "What did this key hold at a recent time, and who agreed to it?",
+            QuestionKind::Change => "Was this change made at some time, even if it was undone?",
+            QuestionKind::History => "What is the history of this key?",
+            QuestionKind::Call => "Did a program accept this call?",
+            QuestionKind::Refusal => "Was an operation refused, or did a program refuse this call?",
+            QuestionKind::Operation => "Is the receipt genuine, and what was carried out?",
+        }
+    }
+}
+
+impl FromStr for QuestionKind {
+    type Err = QuestionError;
+
+    fn from_str(name: &str) -> Result<QuestionKind, QuestionError> {
+        let found = QuestionKind::ALL.into_iter().find(|kind| kind.name() == name);
+        found.ok_or(QuestionError::NoQuestion)
+    }
+}
+
+/// The options that a user has given, whether or not they fit together.
+#[derive(Clone, Default, Debug)]
+pub struct QuestionOptions {
+    pub key: Option<Blob>,
+    pub value: Option<Blob>,
+    pub is_absent: bool,
+    pub consent: Option<Vec<Name>>,
+    pub party: Option<Name>,
+    pub revision: Option<u64>,
+    pub max_age: Option<Duration>,
+    pub prefix: Option<Blob>,
+    pub code: Option<Digest>,
+    pub input: Option<Blob>,
+    /// The output of a call. On the command line, `--output` already chooses the format.
+    pub reply: Option<Blob>,
+}
+
+/// The options do not describe one question.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum QuestionError {
+    #[error("choose a question: state, change, history, call, refusal or operation")]
+    NoQuestion,
+    #[error("the question '{}' needs {option}", kind.name())]
+    Missing { kind: QuestionKind, option: &'static str },
+    #[error("the question '{}' cannot check {option}: omit that, or choose another question", kind.name())]
+    Unused { kind: QuestionKind, option: &'static str },
+    #[error("the consent names no party, so it would check nothing: name at least one")]
+    NoParty,
+}
+
+impl QuestionOptions {
+    /// Each question takes the options that it uses. Any that remain are an error, because the user
+    /// would otherwise believe that they had been checked.
+    pub fn into_question(mut self, kind: QuestionKind) -> Result<Question, QuestionError> {
+        let question = match kind {
+            QuestionKind::State => {
+                Question::State { expected: self.take_value(kind)?, max_age: self.max_age.take() }
+            }
+            QuestionKind::Change => Question::Change {
+                expected: self.take_value(kind)?,
+                revision: self.revision.take(),
+            },
+            QuestionKind::History => {
+                Question::History { key: self.take_key(kind)?, max_age: self.max_age.take() }
+            }
+            QuestionKind::Call => Question::Call(self.take_call(kind)?),
+            QuestionKind::Refusal if self.describes_call() => {
+                Question::RefusedCall(self.take_call(kind)?)
+            }
+            QuestionKind::Refusal => Question::Refusal { party: self.party.take() },
+            QuestionKind::Operation => Question::Operation,
+        };
+        match self.first_remaining() {
+            Some(option) => Err(QuestionError::Unused { kind, option }),
+            None => Ok(question),
+        }
+    }
+
+    fn take_key(&mut self, kind: QuestionKind) -> Result<Blob, QuestionError> {
+        self.key.take().ok_or(QuestionError::Missing { kind, option: "a key" })
+    }
+
+    fn take_value(&mut self, kind: QuestionKind) -> Result<ExpectedValue, QuestionError> {
+        let key = self.take_key(kind)?;
+        let is_absent = std::mem::take(&mut self.is_absent);
+        if self.value.is_some() == is_absent {
+            return Err(QuestionError::Missing { kind, option: "either a value, or 'absent'" });
+        }
+        if self.consent.as_ref().is_some_and(Vec::is_empty) {
+            return Err(QuestionError::NoParty);
+        }
+        Ok(ExpectedValue {
+            key,
+            value: self.value.take(),
+            consent: self.consent.take().unwrap_or_default(),
+            party: self.party.take(),
+        })
+    }
+
+    fn describes_call(&self) -> bool {
+        self.prefix.is_some() || self.code.is_some() || self.input.is_some() || self.reply.is_some()
+    }
+
+    fn take_call(&mut self, kind: QuestionKind) -> Result<ExpectedCall, QuestionError> {
+        let missing = QuestionError::Missing { kind, option: "the prefix of the program" };
+        Ok(ExpectedCall {
+            prefix: self.prefix.take().ok_or(missing)?,
+            code: self.code.take(),
+            party: self.party.take(),
+            input: self.input.take(),
+            output: self.reply.take(),
+        })
+    }
+
+    fn first_remaining(&self) -> Option<&'static str> {
+        let QuestionOptions {
+            key,
+            value,
+            is_absent,
+            consent,
+            party,
+            revision,
+            max_age,
+            prefix,
+            code,
+            input,
+            reply,
+        } = self;
+        let options = [
+            ("a key", key.is_some()),
+            ("a value", value.is_some()),
+            ("an absence", *is_absent),
+            ("a consent", consent.is_some()),
+            ("a party", party.is_some()),
+            ("a revision", revision.is_some()),
+            ("a maximum age", max_age.is_some()),
+            ("a prefix", prefix.is_some()),
+            ("a program's code", code.is_some()),
+            ("an input", input.is_some()),
+            ("a reply", reply.is_some()),
+        ];
+        options.into_iter().find(|(_, is_given)| *is_given).map(|(option, _)| option)
+    }
+}

@@ -1,0 +1,153 @@
+//! The first line of a verdict: the answer, in one sentence.
+//!
+//! Many readers stop after this line, so it names the key, the value, the time and the parties, and
+//! says so if the receipt shows that a change has been undone.
+
+use crate::answer::Answer;
+use crate::effects::{Ending, ProvedCall, ProvedChange, ProvedHistory};
+use crate::{ExpectedValue, ProvedOperation};
+use quorate_core::name::Name;
+use quorate_core::types::Timestamp;
+use quorate_kv::ChangeCause;
+
+/// Longer keys and values are cut. The details below the sentence have all their bytes.
+const MAX_QUOTED_BYTES: usize = 64;
+
+pub(crate) fn sentence(receipt: &ProvedOperation, answer: &Answer<'_>) -> String {
+    let time = receipt.time.rounded();
+    let sender = author(receipt.party.as_ref(), Some(&receipt.client_name));
+    match answer {
+        Answer::State(expected, change) => of_state(expected, change.as_ref(), time),
+        Answer::Change(expected, change) => of_change(expected, change, receipt.history(), time),
+        Answer::History(history) => of_history(history, time),
+        Answer::Call(ProvedCall { prefix, input, output, .. }) => format!(
+            "The program at {} accepted the call {} from {sender} at {time}, and replied {}.",
+            quote(prefix),
+            quote(input),
+            quote(output)
+        ),
+        Answer::RefusedCall(ProvedCall { prefix, input, output, .. }) => format!(
+            "The program at {} REFUSED the call {} from {sender} at {time}, with the reason {}.",
+            quote(prefix),
+            quote(input),
+            quote(output)
+        ),
+        Answer::Refusal => format!("The cluster REFUSED an operation of {sender} at {time}."),
+        Answer::Operation => {
+            let operation = match receipt.history() {
+                Some(history) => format!("read a history of the key {}", quote(&history.query.key)),
+                None => "sent an operation".to_owned(),
+            };
+            let exception = exception_in(receipt);
+            format!("The receipt is genuine: {sender} {operation} at {time}{exception}.")
+        }
+    }
+}
+
+fn of_state(expected: &ExpectedValue, change: Option<&ProvedChange>, time: Timestamp) -> String {
+    let key = quote(&expected.key);
+    match (expected.value.as_deref().map(quote), change.map(how_it_was_made)) {
+        (Some(value), None) => format!("The key {key} held {value} at {time}."),
+        (Some(value), Some(how)) => format!("The key {key} held {value} at {time}, written {how}."),
+        (None, None) => format!("The key {key} did not exist at {time}."),
+        (None, Some(how)) => {
+            format!("The key {key} did not exist at {time}, having been deleted {how}.")
+        }
+    }
+}
+
+fn of_change(
+    expected: &ExpectedValue,
+    change: &ProvedChange,
+    history: Option<ProvedHistory>,
+    read_at: Timestamp,
+) -> String {
+    let key = quote(&expected.key);
+    let what = match &expected.value {
+        Some(value) => format!("set to {}", quote(value)),
+        None => "deleted".to_owned(),
+    };
+    let when = change.time.map_or("an unknown time".to_owned(), |time| time.rounded().to_string());
+    let how = how_it_was_made(change);
+    let is_deletion = expected.value.is_none();
+    let fate = match history.map(|history| history.page.present) {
+        None => "but may have changed since".to_owned(),
+        Some(None) if is_deletion => format!("and did not exist at {read_at}"),
+        Some(None) => format!("but had been DELETED by {read_at}"),
+        Some(Some(_)) if is_deletion => format!("but EXISTED again at {read_at}"),
+        Some(present) if present == change.revision => format!("and still had it at {read_at}"),
+        Some(Some(_)) => format!("but had been CHANGED again by {read_at}"),
+    };
+    format!("The key {key} was {what} at {when} {how}, {fate}.")
+}
+
+fn of_history(ProvedHistory { query, page, .. }: &ProvedHistory, time: Timestamp) -> String {
+    let key = quote(&query.key);
+    let changes = match page.changes().count() {
+        1 => "1 change".to_owned(),
+        count => format!("{count} changes"),
+    };
+    if page.is_complete(query) {
+        format!("The whole history of the key {key} up to {time} has {changes}.")
+    } else {
+        format!(
+            "The history of the key {key} up to {time} has {changes} on record, and gaps that may \
+             hide others."
+        )
+    }
+}
+
+/// Names each case in which the operation did not do what a reader would assume from its request.
+fn exception_in(receipt: &ProvedOperation) -> &'static str {
+    if receipt.ending() == Ending::DoneWithoutResult {
+        ", but its result was too large to be kept"
+    } else if receipt.has_unexecuted_request() {
+        ", but its change request was NOT executed"
+    } else if receipt.has_failed_conditions() {
+        ", but a condition of its transaction FAILED"
+    } else {
+        ""
+    }
+}
+
+/// Continues "the change was made".
+pub(crate) fn how_it_was_made(change: &ProvedChange) -> String {
+    let author = author(change.party.as_ref(), change.client_name.as_ref());
+    match &change.cause {
+        ChangeCause::Consent(parties) => format!("with the consent of {}", list(parties)),
+        ChangeCause::Alone => format!("by {author} ALONE"),
+        ChangeCause::Unknown => format!("by {author} with UNKNOWN consent"),
+        ChangeCause::Program => format!("by a program that {author} called"),
+        ChangeCause::Amendment => format!("by the administrators in the name of {author}"),
+        ChangeCause::Expiry => "by the expiry of its lease".to_owned(),
+        ChangeCause::Revocation => format!("by {author} revoking its lease"),
+    }
+}
+
+/// The party comes first, because a party can give its clients misleading names.
+fn author(party: Option<&Name>, client: Option<&Name>) -> String {
+    match (party, client) {
+        (Some(party), Some(client)) => format!("the party {party} (client \"{client}\")"),
+        (Some(party), None) => format!("the party {party}"),
+        (None, Some(client)) => format!("no party (client \"{client}\")"),
+        (None, None) => "an unknown party".to_owned(),
+    }
+}
+
+fn list(parties: &[Name]) -> String {
+    let names = Vec::from_iter(parties.iter().map(Name::as_str));
+    match &names[..] {
+        [] => "no party".to_owned(),
+        [only] => format!("only {only}"),
+        [others @ .., last] => format!("{} and {last}", others.join(", ")),
+    }
+}
+
+/// Quotes in ASCII, so that look-alike letters differ. The mark of a cut is outside the quotes,
+/// where no key can fake it.
+fn quote(bytes: &[u8]) -> String {
+    match bytes.get(..MAX_QUOTED_BYTES).filter(|start| start.len() < bytes.len()) {
+        Some(start) => format!("\"{}\"... ({} bytes)", start.escape_ascii(), bytes.len()),
+        None => format!("\"{}\"", bytes.escape_ascii()),
+    }
+}

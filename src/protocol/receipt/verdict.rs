@@ -1,0 +1,197 @@
+//! A verdict: the answer, what remains unproven, and the details of the receipt.
+
+use crate::answer::{Answer, answer};
+use crate::describe::{commands, history, operations};
+use crate::report::{Describe, FieldValue, Fields, Report, fields, or_else};
+use crate::sentence::sentence;
+use crate::{NotProvenError, ProvedChange, ProvedOperation, Question};
+use quorate_core::name::Name;
+use quorate_core::types::Timestamp;
+use quorate_core::wire::Blob;
+use std::fmt;
+
+/// What a receipt has proven. It displays as the text of `quorate receipt verify`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Verdict {
+    operation: ProvedOperation,
+    change: Option<ProvedChange>,
+    party: Option<Name>,
+    report: Report,
+}
+
+impl Verdict {
+    /// Judges an operation whose signatures have been checked.
+    #[doc(hidden)]
+    pub fn of(
+        operation: ProvedOperation,
+        question: &Question,
+        now: Timestamp,
+    ) -> Result<Verdict, NotProvenError> {
+        let answer = answer(&operation, question, now)?;
+        let change = match &answer {
+            Answer::State(_, change) => change.clone(),
+            Answer::Change(_, change) => Some(change.clone()),
+            Answer::History(_)
+            | Answer::Call(_)
+            | Answer::RefusedCall(_)
+            | Answer::Refusal
+            | Answer::Operation => None,
+        };
+        let party = match &change {
+            Some(change) => change.party.clone(),
+            None if operation.is_sender_only_a_reader() || operation.plain_get().is_some() => None,
+            None => operation.party.clone(),
+        };
+        let proven = describe_receipt(&operation, change.as_ref());
+        let not_proven = list_unproven(&operation, question, change.as_ref());
+        let report = Report::new("receipt", proven, not_proven)
+            .with_verdict(sentence(&operation, &answer))
+            .signed_by_quorum(operation.epoch_end, operation.is_cluster_restored);
+        Ok(Verdict { operation, change, party, report })
+    }
+
+    /// The answer in one sentence, for people.
+    pub fn sentence(&self) -> &str {
+        self.report.verdict()
+    }
+
+    /// The party that made the change or sent the operation. It is `None` if that party is unknown,
+    /// and never a party that has merely read the key.
+    pub fn party(&self) -> Option<&Name> {
+        self.party.as_ref()
+    }
+
+    /// The change that you asked about, or the one that led to the state that you asked about.
+    pub fn change(&self) -> Option<&ProvedChange> {
+        self.change.as_ref()
+    }
+
+    /// The operation that the replicas signed for. Its client may only have read the key, so use
+    /// [`Verdict::party`] to learn who made a change.
+    pub fn operation(&self) -> &ProvedOperation {
+        &self.operation
+    }
+
+    #[doc(hidden)]
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.report.fmt(out)
+    }
+}
+
+const ANY_AGE: &str = "You set no maximum age, so a receipt from before a later change passes,\n\
+    too. To learn about the present, set one and ask for a new receipt.";
+
+const CHANGED_SINCE: &str = "The key may have changed since the time above.";
+
+const MAY_BE_UNDONE: &str = "This change passes even if a later one has undone it. To learn what\n\
+    the key holds now, ask the question 'state' of a new receipt.";
+
+const ANY_OPERATION: &str = "The receipt of any such operation passes, so read below which one\n\
+    this is. To check a key or a call, ask a more specific question.";
+
+const KEYS_OF_CALL: &str = "The receipt does not show which keys the program has changed. A\n\
+    ledger does.";
+
+const ATTESTED_CONSENT: &str = "The replicas that are named below attest the consent. Only a ledger\n\
+    has the consenting parties' own signatures, so ask for one if you\n\
+    suspect that a quorum of the replicas has conspired.";
+
+const GAPS: &str = "A gap may hide changes that fewer than two parties consented to, and\n\
+    any change from before protocol version 4. A ledger shows them.";
+
+const REPLACED: &str = "A restored cluster has replaced this one, and has kept this operation.\n\
+    For anything later, ask for a receipt of the restored cluster.";
+
+/// What a reader must not conclude from the answer, each with what to do about it.
+fn list_unproven(
+    receipt: &ProvedOperation,
+    question: &Question,
+    change: Option<&ProvedChange>,
+) -> Fields {
+    let of_question = match question {
+        Question::State { max_age, .. } | Question::History { max_age, .. } => {
+            fields! { current_state: if max_age.is_some() { CHANGED_SINCE } else { ANY_AGE } }
+        }
+        Question::Change { .. } => fields! { current_state: MAY_BE_UNDONE },
+        Question::Call(_) => fields! { changed_keys: KEYS_OF_CALL },
+        Question::RefusedCall(_) => fields! {},
+        Question::Refusal { .. } | Question::Operation => fields! { relevance: ANY_OPERATION },
+    };
+    let lines = receipt.history().map(|history| history.page.lines).unwrap_or_default();
+    let has_gap = lines.iter().any(|line| line.change().is_none());
+    let mut recorded = lines.iter().filter_map(|line| line.change());
+    let shows_consent = receipt.executed_request().is_some()
+        || recorded.any(|change| !change.cause.parties().is_empty());
+    of_question
+        .and_if(shows_consent, fields! { signatures_of_the_parties: ATTESTED_CONSENT })
+        .and_if(has_gap && change.is_none(), fields! { gaps: GAPS })
+        .and_if(receipt.is_cluster_replaced, fields! { successor: REPLACED })
+}
+
+fn describe_receipt(receipt: &ProvedOperation, change: Option<&ProvedChange>) -> Fields {
+    let ProvedOperation {
+        cluster,
+        is_cluster_restored: _,
+        is_cluster_replaced: _,
+        epoch,
+        epoch_end: _,
+        client,
+        key,
+        client_name,
+        party,
+        session,
+        number,
+        seq,
+        time,
+        operation,
+        result,
+        voters,
+        voter_names,
+    } = receipt;
+    let (operation, mut result) = commands::describe(operation, result)
+        .unwrap_or_else(|| operations::describe(operation, result));
+    if let (Some(read), Some(store_revision)) = (receipt.history(), receipt.store_revision()) {
+        // Unlike the signed bytes, this page knows from the cluster file about a restore.
+        result = history::describe_page(&read.query, &read.page).and(fields! { store_revision });
+    }
+    let mut sender =
+        fields! { executed_as_client: client, client_name, party: or_else(party, "none") };
+    if receipt.is_sender_only_a_reader() {
+        // A script that checks who wrote a value must not find a reader in that place.
+        sender = fields! { read_by: sender };
+    }
+    let change = change.map_or(fields! {}, |change| fields! { change });
+    change.and(fields! { cluster }).and(sender).and(fields! {
+        signing_key: key,
+        session: Blob::from(session.to_string().as_str()),
+        request_number: number,
+        sequence_number: seq,
+        agreed_time: time,
+        operation,
+        result,
+        attested_by_the_replicas: voter_names,
+        ids_of_these_replicas: voters,
+        signed_in_epoch: epoch,
+    })
+}
+
+impl Describe for ProvedChange {
+    fn describe(&self) -> FieldValue {
+        let ProvedChange { revision, time, party, client_name, cause } = self;
+        let described = fields! {
+            revision: or_else(revision, "unknown"),
+            agreed_time: or_else(time, "unknown"),
+            party: or_else(party, "unknown"),
+            client_name: or_else(client_name, "unknown"),
+            cause: cause.name(),
+        };
+        let consent = cause.parties();
+        FieldValue::Fields(described.and_if(!consent.is_empty(), fields! { consent }))
+    }
+}
