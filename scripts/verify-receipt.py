@@ -6,15 +6,15 @@ come from anyone. Because a genuine receipt may prove something else than its se
 choose one of these questions:
 
   state      What did this key hold at a recent time, and who agreed to it?
-             --key, --value or --absent; optionally --consent, --party, --max-age
+             --key, --value or --absent; optionally --consent-of, --by-party, --max-age
   change     Was this change made at some time, even if it was undone?
-             --key, --value or --absent; optionally --consent, --party, --revision
+             --key, --value or --absent; optionally --consent-of, --by-party, --revision
   history    What is the history of this key?
              --key; optionally --max-age
   call       Did a program accept this call?
-             --prefix; optionally --code, --party, --input, --reply
+             --prefix; optionally --code-hash, --by-party, --input, --reply
   refusal    Was an operation refused, or did a program refuse this call?
-             optionally --party, or the options of a call
+             optionally --by-party, or the options of a call
   operation  Is the receipt genuine, and what was carried out?
 
 If the cluster was restored, pass the new cluster's file as --restored, to refuse what the restore
@@ -1352,9 +1352,9 @@ def list_unproven(proven, effects, question, change):
         )
     else:
         yield "time_of_signing", (
-            "The epoch of these signatures has ended, which is normal after any change of keys or members. They were made "
-            "before that end unless a quorum kept its old keys. To rule that out, ask for a new file, or for a ledger that "
-            "reaches into the current epoch."
+            "The epoch of these signatures has ended, which is normal after any change of keys or members. A quorum that kept "
+            "its old keys could still sign for that epoch. If you need to rule that out, ask for a new file, or for a ledger "
+            "that reaches into the current epoch."
         )
 
 
@@ -1504,7 +1504,7 @@ OPTIONS = {
 
 REPLACED_OPTIONS = (
     "the --expect options were replaced, because the receipt decided what they meant. Add --question state for what a "
-    "key holds, or --question change for what it was once set to, and drop 'expect-' from the other options; see --help"
+    "key holds, or --question change for what it was once set to; --help lists the options of each question"
 )
 
 
@@ -1594,12 +1594,12 @@ def parse_arguments(arguments):
     value.add_argument("--value", type=os.fsencode)
     value.add_argument("--value-file", dest="value", metavar="FILE", type=load)
     value.add_argument("--absent", action="store_true")
-    parser.add_argument("--consent", metavar="PARTIES", type=parse_parties)
-    parser.add_argument("--party", type=parse_party)
+    parser.add_argument("--consent-of", dest="consent", metavar="PARTIES", type=parse_parties)
+    parser.add_argument("--by-party", dest="party", type=parse_party)
     parser.add_argument("--max-age", metavar="DURATION", type=parse_duration)
     parser.add_argument("--revision", type=parse_revision)
     parser.add_argument("--prefix", type=os.fsencode)
-    parser.add_argument("--code", metavar="SHA256", type=parse_digest)
+    parser.add_argument("--code-hash", dest="code", metavar="SHA256", type=parse_digest)
     parser.add_argument("--input", type=os.fsencode)
     parser.add_argument("--reply", type=os.fsencode)
 
@@ -1621,7 +1621,7 @@ def require_one_question(parser, options):
     for name in sorted(set(needed) - given):
         parser.error(f"the question '{options.kind}' needs --{name}")
     for name in sorted(given - set(needed + others)):
-        parser.error(f"the question '{options.kind}' cannot check --{name.replace('_', '-')}")
+        parser.error(f"the question '{options.kind}' cannot check a {name.replace('_', ' ')}")
     if "value" in others and not given & {"value", "absent"}:
         parser.error(f"the question '{options.kind}' needs either --value or --absent")
 

@@ -49,7 +49,9 @@ def ask_program(run, cluster, receipt, question):
             case "absent":
                 arguments.append("--absent")
             case "consent":
-                arguments += ["--consent", ",".join(value)]
+                arguments += ["--consent-of", ",".join(value)]
+            case "party":
+                arguments += ["--by-party", value]
             case "max_age":
                 arguments += ["--max-age", f"{value}s"]
             case _:

@@ -331,10 +331,10 @@ def check_options(cluster):
         (USAGE, f"--key n --value=-5 --cluster-id {cluster.id}"),
         (USAGE, "--key n --value=-5 --question state"),
         (USAGE, "--key n --value=-5 --max-age 1h"),
-        (USAGE, "--consent bolt"),
-        (USAGE, "--key n --value=-5 --consent ''"),
-        (USAGE, "--key n --value=-5 --consent=--"),
-        (USAGE, "--key n --value=-5 --consent bolt --consent bolt"),
+        (USAGE, "--consent-of bolt"),
+        (USAGE, "--key n --value=-5 --consent-of ''"),
+        (USAGE, "--key n --value=-5 --consent-of=--"),
+        (USAGE, "--key n --value=-5 --consent-of bolt --consent-of bolt"),
         (USAGE, "-h"),
         (USAGE, "--help"),
     ]:
@@ -393,16 +393,16 @@ def check_transactions(cluster):
 def check_change_requests(cluster, before_policy):
     fee = written("deal/fee", "100")
     proposed = cluster.receipt("consent propose --put deal/fee 100", OF_BOLT)
-    facts = check(cluster, "open request", proposed, [], [fee, f"{fee} --consent bolt"])
+    facts = check(cluster, "open request", proposed, [], [fee, f"{fee} --consent-of bolt"])
     assert "NOT executed" in facts["verdict"], facts
     assert facts["changes"] == [] and facts["change_request"]["status"] == "open", facts
 
     executed = cluster.receipt("consent approve 1", OF_ACME)
-    consented = [f"{fee} --consent {parties}" for parties in ["bolt", "acme,bolt"]]
-    wrong = [written("deal/fee", "0"), f"{fee} --consent bolt,cora"]
+    consented = [f"{fee} --consent-of {parties}" for parties in ["bolt", "acme,bolt"]]
+    wrong = [written("deal/fee", "0"), f"{fee} --consent-of bolt,cora"]
     facts = check(cluster, "executed request", executed, [fee, *consented], wrong)
     assert facts["change_request"]["consents"] == ["bolt", "acme"], facts
-    check(cluster, "put before the policy", before_policy, [fee], [*consented, f"{fee} --consent acme"])
+    check(cluster, "put before the policy", before_policy, [fee], [*consented, f"{fee} --consent-of acme"])
 
     cluster.run("consent propose --delete deal/fee", OF_ACME)
     check(cluster, "withdrawn request", cluster.receipt("consent withdraw 2", OF_ACME), [], [deleted("deal/fee")])
@@ -419,11 +419,11 @@ def check_histories(cluster):
     """One client has written and deleted the key before its policy. Then two parties have done the same."""
     fee = written("deal/fee", "100")
     gone = held("deal/fee", None)
-    both = "--consent acme,bolt"
+    both = "--consent-of acme,bolt"
     history = "--question history --key deal/fee"
     whole = cluster.receipt("history deal/fee", OF_BOLT)
-    right = [gone, f"{gone} {both}", f"{gone} --party bolt", fee, f"{fee} {both}", history]
-    facts = check(cluster, "history", whole, right, [held("deal/fee", "100"), f"{gone} --party acme", held("deal/other", None)])
+    right = [gone, f"{gone} {both}", f"{gone} --by-party bolt", fee, f"{fee} {both}", history]
+    facts = check(cluster, "history", whole, right, [held("deal/fee", "100"), f"{gone} --by-party acme", held("deal/other", None)])
     assert "party" not in facts and facts["read_by"]["party"] == "bolt", facts
     assert 'whole history of the key "deal/fee"' in verdict_on(cluster, whole, history)
     removed, agreed, _, alone = [line["revision"] for line in facts["history"]["lines"]]
@@ -506,9 +506,9 @@ def check_calls(cluster):
     code = hashlib.sha256(module).hexdigest()
 
     accepted = cluster.receipt(f"call pay/ 70 --expect-code {code}", OF_ACME)
-    parts = [f"--code {code}", "--party acme", "--input 70", "--reply paid"]
+    parts = [f"--code-hash {code}", "--by-party acme", "--input 70", "--reply paid"]
     right = [f"--question call --prefix pay/ {part}" for part in ["", *parts, " ".join(parts)]]
-    others = [f"--code {'0' * 64}", "--party bolt", "--input 7", "--input ''", "--reply ''"]
+    others = [f"--code-hash {'0' * 64}", "--by-party bolt", "--input 7", "--input ''", "--reply ''"]
     refusal = f"{REFUSAL} --prefix pay/"
     wrong = [refusal, "--question call --prefix pay", "--question call --prefix ''", *(f"--question call --prefix pay/ {other}" for other in others)]
     facts = check(cluster, "accepted call", accepted, right, [*wrong, written("pay/", "70")])
@@ -516,7 +516,7 @@ def check_calls(cluster):
     for options in [*parts, "--question call --prefix pay/ --key a --absent"]:
         judge("half a call", USAGE, accepted, cluster.first_file, f"--cluster-id {cluster.id} {options}")
 
-    exact = f"{refusal} --code {code} --party acme --input 8 --reply p"
+    exact = f"{refusal} --code-hash {code} --by-party acme --input 8 --reply p"
     wrong = ["--question call --prefix pay/", refusal + "x", *(f"{refusal} {other}" for other in others)]
     facts = check(cluster, "refused call", cluster.receipt("call pay/ 8", OF_ACME), [refusal, exact], wrong, is_refusal=True)
     assert facts["call"] == {"prefix": "pay/", "code": code, "input": "8", "refusal": "p"}, facts
@@ -725,7 +725,7 @@ def check_rare_history_lines(cluster):
     for tag, words in [(0, "UNKNOWN"), (1, "ALONE"), (3, "program"), (4, "administrators"), (5, "expiry"), (6, "revoking")]:
         file.result = genuine.replace(encode(1, 4) + value, encode(tag, 4) + value)
         receipt = certify(file, cluster.kept_keys, file.cluster)
-        check(cluster, words, receipt, [], [f"{held('later', '1')} --consent acme"])
+        check(cluster, words, receipt, [], [f"{held('later', '1')} --consent-of acme"])
         assert words in verdict_on(cluster, receipt, held("later", "1"))
 
 
@@ -942,7 +942,7 @@ def check_fixtures():
     questions = {
         "receipt": written("invoice", "paid"),
         "receipt-of-consent": written("deal/fee", "100"),
-        "receipt-of-history": held("deal/fee", "100") + " --consent admin-0",
+        "receipt-of-history": held("deal/fee", "100") + " --consent-of admin-0",
         "receipt-of-read": held("invoice", "paid"),
         "receipt-of-refusal": REFUSAL,
     }

@@ -19,13 +19,14 @@ use std::path::PathBuf;
 pub const REPLACED_OPTIONS: &str = "\
 the --expect options were replaced, because the receipt decided what they meant
 
-Say what you want to know with --question, and drop 'expect-' from the other options:
+Say what you want to know with --question, for example:
 
-  --question state   --key K --value V [--consent A,B] [--max-age 1h]   what the key holds
-  --question change  --key K --value V [--consent A,B] [--revision N]   what it was once set to
+  --question state   --key K --value V [--consent-of A,B] [--max-age 1h]   what the key holds
+  --question change  --key K --value V [--consent-of A,B] [--revision N]   what it was once set to
+  --question call    --prefix P [--code-hash H] [--by-party A] [--input I] [--reply R]
 
---expect-read is now --question state, --expect-refusal is --question refusal,
---expect-call P is --question call --prefix P, and --expect-output is --reply.
+--expect-read is now --question state, --expect-absent is --absent, and --expect-refusal is
+--question refusal.
 ";
 
 /// Verify receipts offline
@@ -53,11 +54,11 @@ impl Command {
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate receipt verify fee.receipt --cluster cluster.toml --cluster-id $ID \\
-      --question state --key contracts/fee --value 120 --consent acme,bolt --max-age 1h
+      --question state --key contracts/fee --value 120 --consent-of acme,bolt --max-age 1h
   quorate receipt verify invoice-7.receipt --config client.toml \\
-      --question change --key invoice/7 --value paid --party acme
+      --question change --key invoice/7 --value paid --by-party acme
   quorate receipt verify transfer.receipt --config client.toml \\
-      --question call --prefix bank/ --code $CODE --party bolt --input 'transfer cora 70'
+      --question call --prefix bank/ --code-hash $CODE --by-party bolt --input 'transfer cora 70'
 
 Exits with 4 if the receipt is not genuine, or does not prove what you ask.")]
 pub struct Verify {
@@ -96,10 +97,10 @@ struct QuestionArgs {
     absent: bool,
     /// Require that at least these parties consented (state, change)
     #[arg(long, value_name = "PARTIES", value_delimiter = ',', action = ArgAction::Set)]
-    consent: Option<Vec<Name>>,
+    consent_of: Option<Vec<Name>>,
     /// Require that this party made the change or the call, or sent the refused operation
-    #[arg(long)]
-    party: Option<Name>,
+    #[arg(long, value_name = "PARTY")]
+    by_party: Option<Name>,
     /// Require that the receipt is at most this old, e.g. 10m (state, history)
     #[arg(long, value_name = "DURATION")]
     max_age: Option<Span>,
@@ -111,7 +112,7 @@ struct QuestionArgs {
     prefix: Option<OsString>,
     /// Require that the call ran the module with this SHA-256
     #[arg(long, value_name = "SHA256")]
-    code: Option<Digest>,
+    code_hash: Option<Digest>,
     /// Require that the call had exactly this input
     #[arg(long)]
     input: Option<OsString>,
@@ -137,12 +138,12 @@ impl QuestionArgs {
             key: text_or_hex(&self.key, &self.key_hex).map(Blob::from),
             value: value.map(Blob::from),
             is_absent: self.absent,
-            consent: self.consent.clone(),
-            party: self.party.clone(),
+            consent: self.consent_of.clone(),
+            party: self.by_party.clone(),
             revision: self.revision,
             max_age: self.max_age.map(Into::into),
             prefix: blob(&self.prefix),
-            code: self.code,
+            code: self.code_hash,
             input: blob(&self.input),
             reply: blob(&self.reply),
         };

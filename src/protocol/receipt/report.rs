@@ -143,9 +143,9 @@ const RESTORE: &str = "Any value, consent or client may come from the restored s
     old cluster's ledger.";
 
 const ENDED_EPOCH: &str = "The epoch of these signatures has ended, which is normal after any\n\
-    change of keys or members. They were made before that end unless a\n\
-    quorum kept its old keys. To rule that out, ask for a new file, or for\n\
-    a ledger that reaches into the current epoch.";
+    change of keys or members. A quorum that kept its old keys could still\n\
+    sign for that epoch. If you need to rule that out, ask for a new file,\n\
+    or for a ledger that reaches into the current epoch.";
 
 const LATER_EPOCHS: &str = "If the replicas have changed their keys since your cluster file was\n\
     written, a quorum that kept its old keys could have signed this. So\n\
@@ -197,11 +197,12 @@ impl Report {
     /// The report for a table: each name with the text of its value, which may have several lines.
     pub fn to_rows(&self) -> Vec<(String, String)> {
         let mut rows = Vec::new();
-        for (prefix, fields) in [("NOT proven: ", &self.not_proven), ("", &self.proven)] {
+        for (prefix, fields) in [("unproven: ", &self.not_proven), ("", &self.proven)] {
             rows.extend(fields.0.iter().map(|(name, value)| {
+                let separator = if matches!(value, FieldValue::Words(_)) { " " } else { "\n" };
                 let text = match value.text() {
                     Text::Inline(text) => text,
-                    Text::Block(lines) => lines.join("\n"),
+                    Text::Block(lines) => lines.join(separator),
                 };
                 (format!("{prefix}{}", name.replace('_', " ")), text)
             }));
@@ -214,7 +215,7 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lines = vec![self.verdict.clone()];
-        for (title, fields) in [("NOT proven:", &self.not_proven), ("Proven:", &self.proven)] {
+        for (title, fields) in [("Still unproven:", &self.not_proven), ("Proven:", &self.proven)] {
             lines.extend([String::new(), title.to_owned()]);
             lines.extend(indented(fields.lines()));
         }

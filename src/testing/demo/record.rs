@@ -22,7 +22,7 @@ pub struct ReceiptCheck {
 impl ReceiptCheck {
     /// The options of `quorate receipt verify` that say what the receipt must prove.
     pub const QUESTION: &str =
-        "--question state --key contracts/fee --value 120 --consent acme,bolt --max-age 1h";
+        "--question state --key contracts/fee --value 120 --consent-of acme,bolt --max-age 1h";
 
     async fn run(&self, binary: &Path) -> Result<(), DemoError> {
         let mut command = Command::new(binary);

@@ -498,7 +498,7 @@ async fn proof_of_a_consent_outlasts_its_request_its_value_and_its_cluster() {
 #[track_caller]
 fn prove_fee(cluster: &ReplicaProcesses, code: i32, question: &str) -> String {
     cluster.expect(0, "history deal/fee --receipt fee.receipt");
-    let claim = "--key deal/fee --value 120 --consent admin-0,bolt";
+    let claim = "--key deal/fee --value 120 --consent-of admin-0,bolt";
     let line = format!("receipt verify fee.receipt {claim} --question {question}");
     let report = cluster.expect(code, &line);
     fs::remove_file(cluster.layout().directory.join("fee.receipt")).expect("a receipt");

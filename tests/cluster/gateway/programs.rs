@@ -66,10 +66,10 @@ fn parties_approve_call_and_upgrade_a_program() {
         &["not run", &second],
     );
 
-    let verify = "receipt verify call.receipt --question call --prefix p/ --party bolt";
-    let proven = processes.expect(0, &format!("{verify} --code {first} --input pa"));
+    let verify = "receipt verify call.receipt --question call --prefix p/ --by-party bolt";
+    let proven = processes.expect(0, &format!("{verify} --code-hash {first} --input pa"));
     assert_has(&proven, &["accepted the call \"pa\"", "output: \"calls\""]);
-    assert_has(&processes.expect(4, &format!("{verify} --code {second}")), &["another code"]);
+    assert_has(&processes.expect(4, &format!("{verify} --code-hash {second}")), &["another code"]);
 
     processes.expect(0, "ledger follow ledger --once");
     processes.expect(0, "ledger verify ledger --require-from 1");

@@ -200,7 +200,7 @@ fn receipt_of_a_history_still_verifies() {
     with_fixtures(KEY_HISTORY, |directory, expected| {
         let id = expected["ledger"]["cluster"].as_str().expect("text");
         let cluster = format!("--cluster cluster.toml --cluster-id {id}");
-        let claim = "--question state --key deal/fee --value 100 --consent admin-0";
+        let claim = "--question state --key deal/fee --value 100 --consent-of admin-0";
         run(directory, &format!("receipt verify receipt-of-history {cluster} {claim}"));
     });
 }

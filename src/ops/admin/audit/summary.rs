@@ -62,8 +62,9 @@ impl Totals {
         };
         let has_decided =
             coverage.stretches().iter().any(|stretch| stretch.status == BatchStatus::Decided);
-        let results = "No checkpoint confirms the results of the batches that are only\n\
-            committed. They are right if this binary has the cluster's service.";
+        let results = "The batches that are only committed are final, but the replicas have\n\
+            not signed their results yet. This binary has computed these results,\n\
+            so use the same release and service as the cluster.";
         let not_proven = fields! {}.and_if(has_decided, fields! { results });
         let computed = fields! {
             executed_operations: self.operations,

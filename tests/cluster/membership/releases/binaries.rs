@@ -44,7 +44,8 @@ impl Release {
         let options = match self {
             Release::Current => format!("--question {question}"),
             Release::Oldest | Release::Previous => {
-                let options = question.replace(" --", " --expect-");
+                let options =
+                    question.replace("--consent-of", "--consent").replace(" --", " --expect-");
                 let (kind, options) = options.split_once(' ').unwrap_or((question, ""));
                 match kind {
                     "state" => format!("--expect-read {options}"),

@@ -123,7 +123,7 @@ impl<'a> Users<'a> {
         let propose = format!("consent propose --put deals/{name} agreed {AS_ACME}");
         let request = directory.run(release.other(), &propose).await;
         let approve = format!("consent approve {} {AS_BOLT}", request["number"]);
-        prove(0, approve, has("deals/", "agreed") + " --consent acme,bolt").await;
+        prove(0, approve, has("deals/", "agreed") + " --consent-of acme,bolt").await;
 
         let granted = directory.run(release, "lease grant 1h").await;
         let lease = granted["lease"].as_str().expect("an id");
