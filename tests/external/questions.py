@@ -303,19 +303,29 @@ def require_refusal(line, words):
     assert run.returncode == NOT_PROVEN and words in run.stderr, run
 
 
+def remove_origin(cluster_file):
+    """Only a restored cluster may number its first clients freely."""
+    numbers = iter(range(len(PARTIES)))
+    renumbered = re.sub(r"(?<=\[\[client\]\]\nid = )\d+", lambda _: str(next(numbers)), cluster_file)
+    return re.sub(r"(?s)\[restored\].*?\n\n", "", renumbered)
+
+
 def start_forged_cluster(old):
     quorate(f"snapshot save old.snapshot {old.client_options()}")
     for party in PARTIES:
         quorate(f"party new {party} --address 127.0.0.1:{reserve_port(old.resources)} --dir new-{party}")
     party_files = " ".join(f"{party}.party" for party in PARTIES)
-    restore = f"snapshot restore old.snapshot --cluster config/cluster.toml --name trade --party {party_files}"
+    restore = f"snapshot restore old.snapshot --cluster config/cluster.toml --cluster-id {old.id} --name trade --party {party_files}"
     quorate(f"{restore} --dir forged")
     forge_base(Path("forged"))
 
     # A party finds the forgery if it rebuilds the state, and cannot skip that by accident.
     require_refusal("party join forged/cluster.toml --dir new-acme", "rebuild that state yourself")
     quorate(f"{restore} --dir new-acme")
-    require_refusal("party join forged/cluster.toml --dir new-acme", "names another state")
+    honest = Path("new-acme/cluster.toml").read_text()
+    for text in [Path("forged/cluster.toml").read_text(), re.sub(r"seq = \d+", "seq = 999999", honest), remove_origin(honest)]:
+        Path("sent.toml").write_text(text)
+        require_refusal("party join sent.toml --dir new-acme", "another cluster than")
 
     for party in PARTIES:
         joined = quorate(f"party join forged/cluster.toml --dir new-{party} --trust-copy --admin-port {reserve_port(old.resources)}")
@@ -358,9 +368,7 @@ def check_forged_restore(old):
     assert quorate(f"ledger verify ledger --config {config}").startswith("According to a restored cluster")
 
     # The cluster id covers the origin, so cora cannot hide the restore by removing it from the file.
-    stripped = re.sub(r"(?s)\[restored\].*?\n\n", "", Path(new.file).read_text())
-    clients = iter(range(len(PARTIES)))
-    stripped = re.sub(r"(?<=\[\[client\]\]\nid = )\d+", lambda _: str(next(clients)), stripped)
+    stripped = remove_origin(Path(new.file).read_text())
     receipts.judge("hidden restore", NOT_PROVEN, receipt, stripped, f"--cluster-id {cluster_id}")
     print("all front ends name the restore of a forged state")
 

@@ -39,13 +39,7 @@ impl OfflineArgs {
             Some(id) => id,
             None => configuration(globals, NO_CLUSTER_ID)?.cluster.id(),
         };
-        let mut file = match ClusterFile::load_expected(&path, expected) {
-            Ok(file) => file,
-            Err(error @ ConfigError::OtherCluster { .. }) => {
-                return Err(Failure::not_verified(error));
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let mut file = load_trusted(&path, expected)?;
         if self.cluster.is_some() && globals.config_path().is_ok() {
             let own = globals.config()?.cluster;
             if own.id() == expected {
@@ -54,6 +48,14 @@ impl OfflineArgs {
         }
         file.verified().map_err(Failure::local)
     }
+}
+
+/// Loads a cluster file that may come from anyone, and requires that it has this id.
+pub fn load_trusted(path: &Path, id: ClusterId) -> Result<ClusterFile, Failure> {
+    ClusterFile::load_expected(path, id).map_err(|error| match error {
+        ConfigError::OtherCluster { .. } => Failure::not_verified(error),
+        error => error.into(),
+    })
 }
 
 /// Chooses between two files of one cluster. The id does not cover the epoch proofs, so the sender

@@ -68,7 +68,7 @@ impl From<SetupError> for Failure {
             }
             E::Received(_)
             | E::Clients(_)
-            | E::OtherBase(_)
+            | E::OtherRestore(_)
             | E::NotRebuilt(_)
             | E::Update { error: InstallError::Fork, .. } => Failure::not_verified(error),
             E::Init(_) | E::NoBase(_) | E::Update { .. } => Failure::local(error),

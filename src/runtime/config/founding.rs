@@ -16,6 +16,7 @@ use quorate_core::types::{Committee, MIN_REPLICAS};
 use quorate_message::command::MAX_ADMINS;
 use quorate_message::{Admins, Parameters};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// A party's own copy of its party file, in the directory of its configuration.
@@ -221,12 +222,24 @@ pub fn publish(directory: &Path, file: &ClusterFile) -> Result<PathBuf, Founding
     Ok(path)
 }
 
-/// Where the party of a directory keeps its copy of this cluster file. None unless the directory is
-/// that of a party which the file lists.
-pub fn installed_path(directory: &Path, file: &ClusterFile) -> Option<PathBuf> {
-    let config = directory.join(CONFIG);
-    let own = PartyFile::load(&config.join(OWN_FILE)).ok()?;
-    require_listed(own.founder(), file).ok().map(|_| config.join("cluster.toml"))
+/// Where `snapshot restore` leaves the cluster file that the party of a directory has built itself.
+/// Its base lies beside it. A received file would not end up there by accident.
+pub fn rebuilt_path(directory: &Path) -> PathBuf {
+    directory.join(CONFIG).join("rebuilt.toml")
+}
+
+/// Saves a restored cluster's file at [`rebuilt_path`], and returns that path. Does nothing unless
+/// the directory is that of a party which the file lists.
+pub fn save_rebuilt(directory: &Path, file: &ClusterFile) -> Result<Option<PathBuf>, InitError> {
+    let own = PartyFile::load(&directory.join(CONFIG).join(OWN_FILE));
+    if !own.is_ok_and(|own| require_listed(own.founder(), file).is_ok()) {
+        return Ok(None);
+    }
+    let path = rebuilt_path(directory);
+    match quorate_durable::replace_private(&path, |out| out.write_all(file.to_text().as_bytes())) {
+        Ok(()) => Ok(Some(path)),
+        Err(error) => Err(InitError::Write { path, error }),
+    }
 }
 
 /// The rules that both [`assemble`] and [`join`] check: a party does not trust the one that ran

@@ -260,8 +260,12 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
             &format!("party new {name} --address 127.0.0.1:{port} --dir {name}"),
         );
     }
-    let restore =
+    let without_id =
         "snapshot restore --name trade --party acme.party bolt.party cora.party dune.party";
+    expect_exit(layout, 2, &format!("{without_id} --dir out {RESTORE}"));
+    let other_id = "0".repeat(64);
+    expect_exit(layout, 4, &format!("{without_id} --cluster-id {other_id} --dir out {RESTORE}"));
+    let restore = format!("{without_id} --cluster-id {}", layout.id.0);
     let report = expect_exit(layout, 0, &format!("{restore} --dir out {RESTORE}"));
     assert!(report.contains("its owner is not in the new cluster"), "{report}");
     let swapped = RESTORE.replace("a.snap b.snap", "b.snap a.snap");
@@ -305,7 +309,9 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     fs::remove_file(layout.directory.join("acme/config/base.state")).expect("a base");
     assert!(expect_exit(layout, 0, "party join out/cluster.toml --dir acme").contains("already"));
     expect_exit(layout, 0, "snapshot save c.snap --from-data bolt/data/replica");
-    let second = format!("{restore} --dir second c.snap --cluster out/cluster.toml");
+    let id = ClusterFile::load(&layout.directory.join("out/cluster.toml")).expect("a file").id().0;
+    let second =
+        format!("{without_id} --dir second c.snap --cluster out/cluster.toml --cluster-id {id}");
     assert!(
         expect_exit(layout, 2, &second).contains("has the keys of a replica of the old cluster")
     );

@@ -307,7 +307,9 @@ fn restore_warns_when_a_removed_party_returns() {
     }
     let parties = parties.map(|name| format!("{name}.party")).join(" ");
     let restored = run(&format!(
-        "snapshot restore --name new --party {parties} --dir out saved --cluster config/cluster.toml"
+        "snapshot restore --name new --party {parties} --dir out saved --cluster config/cluster.toml \
+         --cluster-id {}",
+        cluster.layout.id.0
     ));
     for report in [restored, run("party join out/cluster.toml --dir new-cora --trust-copy")] {
         assert_has(&report, &["WARNING: bolt had no valid client"]);

@@ -149,9 +149,10 @@ rm -r "$root/etc/systemd/system/quorate-gateway.service.d"
 as_root systemctl daemon-reload
 create_parties
 # acme rebuilds the state for itself, and once more for the other parties, which cannot read its backups.
+old_id=$(grep ^cluster_id "$root/etc/quorate-old/config/replica.toml" | cut -d '"' -f 2)
 for target in /etc/quorate out; do
     as_operator "quorate snapshot restore /var/lib/old-quorate/quorate-snapshots/snapshots/*.snapshot /var/lib/old-quorate/quorate-ledger/ledger \
-        --cluster /var/lib/old-quorate/quorate-replica/cluster.toml --name trade --party *.party --dir $target" >/dev/null
+        --cluster /var/lib/old-quorate/quorate-replica/cluster.toml --cluster-id $old_id --name trade --party *.party --dir $target" >/dev/null
 done
 start_parties --trust-copy
 await "the restored cluster has the data" 120 prints works etcdctl_on_socket get acme/etcd

@@ -176,7 +176,8 @@ kubectl delete pvc,secret --all
 cd restored || exit
 create_parties 7100
 for target in out "${parties[@]}"; do
-    "$QUORATE" snapshot restore old.snapshot --cluster ../acme/config/cluster.toml --name trade --party ./*.party --dir "$target" >/dev/null
+    "$QUORATE" snapshot restore old.snapshot --cluster ../acme/config/cluster.toml --cluster-id "$(setting cluster_id ../acme/config/replica.toml)" \
+        --name trade --party ./*.party --dir "$target" >/dev/null
 done
 join_and_install
 for party in "${parties[@]}"; do

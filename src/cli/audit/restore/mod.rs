@@ -2,7 +2,7 @@
 
 mod inputs;
 
-use super::offline::{decode_state, empty_input};
+use super::offline::{decode_state, empty_input, load_trusted};
 use crate::cluster::init::{CreatedTrial, NewCluster, Trial, describe_trial};
 use crate::globals::Globals;
 use crate::{Failure, binary_name};
@@ -10,7 +10,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_admin::founding::{Restore, RestoreReport, SetupError, load_party};
 use quorate_config::{ClusterFile, InitError, base_file, founding};
-use quorate_core::crypto::Ed25519;
+use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::types::{Seq, Timestamp};
 use quorate_ledger::restore::{self, REVISION_MARGIN, RestoreError, RestoreOptions, Until};
 use quorate_message::Origin;
@@ -34,7 +34,8 @@ use std::sync::Arc;
 #[command(after_help = "Examples:
   quorate snapshot restore monday.snapshot --cluster old/cluster.toml --dir trial
   quorate snapshot restore ledger --until-time 2030-01-31 --cluster old/cluster.toml --dir trial
-  quorate snapshot restore *.snapshot --cluster old/cluster.toml --dir /etc/quorate --name trade --party *.party")]
+  quorate snapshot restore *.snapshot --cluster old/cluster.toml --cluster-id $ID \\
+      --dir /etc/quorate --name trade --party *.party")]
 pub struct Command {
     /// Snapshot files and ledger directories of the old cluster
     #[arg(required = true, value_name = "FILE")]
@@ -42,6 +43,10 @@ pub struct Command {
     /// The latest cluster.toml of the old cluster, to verify the inputs
     #[arg(long, value_name = "FILE")]
     cluster: PathBuf,
+    /// The id of the old cluster, from your own old configuration or from the other parties. Without
+    /// it, whoever supplies the files could pass off the data of another cluster
+    #[arg(long, value_name = "ID")]
+    cluster_id: Option<ClusterId>,
     /// Stop after the batch with this sequence number, as 'quorate ledger show' prints it
     #[arg(long, value_name = "N", conflicts_with = "until_time")]
     until_seq: Option<u64>,
@@ -63,7 +68,8 @@ pub struct Command {
     #[arg(long)]
     name: Option<String>,
     /// New party files from 'quorate party new', one for each party
-    #[arg(long, value_name = "FILE", num_args = 1.., requires = "name", conflicts_with = "Trial")]
+    #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with = "Trial")]
+    #[arg(requires_all = ["name", "cluster_id"])]
     party: Vec<PathBuf>,
     /// Number of parties that must approve a change [default: a quorum, e.g. 3 of 4]
     #[arg(long, value_name = "N", requires = "party", conflicts_with = "Trial")]
@@ -118,17 +124,20 @@ impl Command {
         let restore = self.verify(service)?;
         let (terms, report) = restore.assemble(name, &parties, self.approvals, &self.new.set)?;
         let path = founding::publish(&self.new.dir, &terms.file)?;
-        // `party join` takes a base only from the party's own configuration, unless told otherwise.
-        let installed = founding::installed_path(&self.new.dir, &terms.file);
-        let stored = store_base(installed.as_ref().unwrap_or(&path), &restore)?;
-        let next_step = describe_next_step(&path, installed.map(|_| &*self.new.dir));
+        let rebuilt = founding::save_rebuilt(&self.new.dir, &terms.file).map_err(Failure::local)?;
+        let stored = store_base(rebuilt.as_ref().unwrap_or(&path), &restore)?;
+        let next_step = describe_next_step(&path, rebuilt.map(|_| &*self.new.dir));
         let text = format!("{terms}\n{stored}\n{next_step}");
         globals.output().print(&text, &RestoredCluster { cluster: terms, report })
     }
 
     fn verify(&self, service: &Arc<dyn RawService>) -> Result<Restore, Failure> {
         let path = &self.cluster;
-        let genesis = Arc::clone(ClusterFile::load(path)?.directory_of(path)?.genesis());
+        let file = match self.cluster_id {
+            Some(id) => load_trusted(path, id)?,
+            None => ClusterFile::load(path)?,
+        };
+        let genesis = Arc::clone(file.directory_of(path)?.genesis());
         let old = genesis.cluster();
         let until = self.until_seq.map(Seq).map(Until::Seq).or(self.until_time.map(Until::Time));
         let options = RestoreOptions {

@@ -4,7 +4,7 @@ use super::report::describe_base;
 use super::{SetupError, Terms};
 use quorate_config::founding::{self, FoundingError, Joined};
 use quorate_config::paths::CONFIG;
-use quorate_config::{ClusterFile, ConfigError, base_file, install_epochs};
+use quorate_config::{ClusterFile, base_file, install_epochs};
 use quorate_state::{Base, RawService};
 use std::path::Path;
 
@@ -48,33 +48,45 @@ pub fn join<P: FnMut(u64, u64)>(
 
 /// The checked base of a restored cluster. A party that joins later fetches the state instead.
 ///
-/// The author of a base can put any value, consent or client key into it, and only a rebuild shows
-/// that it has not. So we use the base that `snapshot restore` has written into the party's own
-/// configuration, and not one that has arrived with the cluster file.
+/// Whoever builds the files of a restored cluster can put any value, consent or client key into the
+/// base, or misstate its origin. Only a rebuild shows that it has not, so the cluster file must be
+/// the one that the party has built itself.
 fn load_base(
     options: &JoinOptions<'_>,
     file: &ClusterFile,
     progress: impl FnMut(u64, u64),
 ) -> Result<Option<Base>, SetupError> {
+    // The base is deleted after the first checkpoint, and a repeated join does not need it.
+    let has_joined = options.directory.join(CONFIG).join("cluster.toml").exists();
+    let rebuilt = founding::rebuilt_path(options.directory);
+    let beside = if options.trusts_copy { options.cluster } else { &rebuilt };
+    if !options.trusts_copy && !has_joined {
+        require_rebuilt(file, &rebuilt, options)?;
+    }
     let Some(origin) = file.origin.as_ref().filter(|_| options.admitted.is_none()) else {
         return Ok(None);
     };
-    let installed = options.directory.join(CONFIG).join("cluster.toml");
-    let base = if options.trusts_copy {
-        base_file::load(options.cluster, origin, progress).map_err(SetupError::Received)?
-    } else {
-        base_file::load(&installed, origin, progress).map_err(|error| match error {
-            ConfigError::Wrong { path, .. } => SetupError::OtherBase(path),
-            error => SetupError::Received(error),
-        })?
-    };
-    match base {
-        // The base is deleted after the first checkpoint, and a repeated join does not need it.
-        None if installed.exists() => Ok(None),
-        None if options.trusts_copy => Err(SetupError::NoBase(base_file::path(options.cluster))),
-        None => Err(SetupError::NotRebuilt(options.directory.into())),
+    match base_file::load(beside, origin, progress).map_err(SetupError::Received)? {
+        None if !has_joined => Err(SetupError::NoBase(base_file::path(beside))),
         base => Ok(base),
     }
+}
+
+/// A file without an origin is refused, too, if the party has rebuilt one with it.
+fn require_rebuilt(
+    file: &ClusterFile,
+    rebuilt: &Path,
+    options: &JoinOptions<'_>,
+) -> Result<(), SetupError> {
+    if rebuilt.exists() {
+        let own = ClusterFile::load(rebuilt).map_err(FoundingError::from)?;
+        if own.id() != file.id() {
+            return Err(SetupError::OtherRestore(rebuilt.into()));
+        }
+    } else if file.origin.is_some() && options.admitted.is_none() {
+        return Err(SetupError::NotRebuilt(options.directory.into()));
+    }
+    Ok(())
 }
 
 /// Adds the later epochs of a given cluster file to an installed one. Returns the installed one.

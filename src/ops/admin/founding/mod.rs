@@ -48,12 +48,14 @@ pub enum SetupError {
     )]
     NotRebuilt(PathBuf),
     #[error(
-        "the cluster file names another state than {0}, which you have rebuilt: either the parties \
+        "the cluster file describes another cluster than {0}, which you have built: either the parties \
          have used different inputs or options for 'quorate snapshot restore', or somebody has \
-         changed the state. Do not join until you all get the same cluster id"
+         changed the file. Do not join until you all get the same cluster id"
     )]
-    OtherBase(PathBuf),
-    #[error("the restored state {0} is missing: copy it together with the cluster file")]
+    OtherRestore(PathBuf),
+    #[error(
+        "the restored state {0} is missing: repeat 'quorate snapshot restore', or copy it together with the cluster file"
+    )]
     NoBase(PathBuf),
     #[error("cannot update {path} with the given cluster file ({error}): {}", update_advice(error))]
     Update { path: PathBuf, error: InstallError },
