@@ -383,7 +383,10 @@ def parse_quantity(text, units):
     found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([a-zA-Z]*)", text)
     if not found or found[2] not in units:
         raise ValueError(f"{text!a} is not a number with one of the units {', '.join(filter(None, units))}")
-    return int(fractions.Fraction(found[1]) * units[found[2]])
+    quantity = int(fractions.Fraction(found[1]) * units[found[2]])
+    if quantity >= 2**64:
+        raise ValueError(f"{text!a} is too large")
+    return quantity
 
 
 def encode_details(tables):
@@ -976,6 +979,9 @@ def read_history_line(r):
     change.parties = r.list(read_name) if change.cause == "consent" else []
     change.value = r.opt(lambda r: Record(digest=r.take(32), size=r.u64(), bytes=r.opt(Reader.bytes)))
     change.is_restored = r.flag()
+    if change.cause == "amendment" and change.value is None:
+        # This client has merely carried the administrators' proposal.
+        change.author = None
     return change
 
 
@@ -1231,8 +1237,12 @@ def tell_change(question, change, history, at):
     when = "an unknown time" if change.time is None else show_second(change.time)
     if history is None:
         fate = "but may have changed since"
+    elif history.present is None and not question.absent:
+        fate = f"but had been DELETED by {at}"
+    elif history.present is None and change is find_last_change(history):
+        fate = f"and did not exist at {at}"
     elif history.present is None:
-        fate = f"and did not exist at {at}" if question.absent else f"but had been DELETED by {at}"
+        fate = f"but may have been written and deleted AGAIN by {at}"
     elif question.absent:
         fate = f"but EXISTED again at {at}"
     elif history.present == change.revision:
@@ -1265,12 +1275,13 @@ def tell_exception(effects):
 
 def tell_how(change):
     author = tell_author(change.author)
+    has_party = change.author and change.author.party
     return {
         "consent": f"with the consent of {tell_parties(change.parties)}",
         "alone": f"by {author} ALONE",
         "unknown": f"by {author} with UNKNOWN consent",
         "program": f"by a program that {author} called",
-        "amendment": f"by the administrators in the name of {author}",
+        "amendment": f"by the administrators in the name of {author}" if has_party else "by the administrators",
         "expiry": "by the expiry of its lease",
         "revocation": f"by {author} revoking its lease",
     }[change.cause]

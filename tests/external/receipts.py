@@ -426,7 +426,7 @@ def check_histories(cluster):
     facts = check(cluster, "history", whole, right, [held("deal/fee", "100"), f"{gone} --by-party acme", held("deal/other", None)])
     assert "party" not in facts and facts["read_by"]["party"] == "bolt", facts
     assert 'whole history of the key "deal/fee"' in verdict_on(cluster, whole, history)
-    removed, agreed, _, alone = [line["revision"] for line in facts["history"]["lines"]]
+    removed, agreed, removed_alone, alone = [line["revision"] for line in facts["history"]["lines"]]
 
     consented = f"{fee} {both} --revision {agreed}"
     wrong = [
@@ -440,6 +440,8 @@ def check_histories(cluster):
     ]
     check(cluster, "earlier changes", whole, [consented, f"{fee} --revision {alone}"], wrong)
     assert "had been DELETED" in verdict_on(cluster, whole, consented)
+    assert "and did not exist" in verdict_on(cluster, whole, deleted("deal/fee"))
+    assert "deleted AGAIN" in verdict_on(cluster, whole, f"{deleted('deal/fee')} --revision {removed_alone}")
     check(cluster, "approval", cluster.receipt("consent approve 1", OF_ACME), [consented], wrong)
     check(cluster, "no right", cluster.receipt("history secret", OF_BOLT), [], [held("secret", None)], is_refusal=True)
 
@@ -729,6 +731,17 @@ def check_rare_history_lines(cluster):
         assert words in verdict_on(cluster, receipt, held("later", "1"))
 
 
+def check_amendment(cluster):
+    """acme's client only carries the proposal with which the others delete a key."""
+    cluster.run(f"policy set once/ write-once --parties acme {APPROVED}")
+    cluster.run("put once/a 1", "config/client-acme.toml")
+    cluster.run(f"policy delete-keys once/a {signed_by('bolt', 'cora', 'dune')}", "config/client-acme.toml")
+    gone = held("once/a", None)
+    receipt = cluster.receipt("history once/a")
+    check(cluster, "amendment", receipt, [gone], [f"{gone} --by-party acme", f"{deleted('once/a')} --by-party acme"])
+    assert verdict_on(cluster, receipt, gone).endswith("deleted by the administrators.")
+
+
 def check_quoting(cluster):
     """Both verifiers escape each byte, and cut a long key, in the same way."""
     for start in range(0, 256, 64):
@@ -889,6 +902,7 @@ def check_live_cluster(resources):
     check_signed_again(cluster, genuine)
     check_faulty_quorum(cluster, genuine)
     check_rare_history_lines(cluster)
+    check_amendment(cluster)
     check_quoting(cluster)
     cluster.end_epoch()
     check_ended_epoch(cluster, genuine)

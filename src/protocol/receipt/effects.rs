@@ -82,7 +82,10 @@ pub struct ProvedChange {
 
 impl From<&RecordedChange> for ProvedChange {
     fn from(change: &RecordedChange) -> ProvedChange {
-        let author = change.author.as_ref();
+        // If administrators delete a key, the history names the client that merely carried their
+        // proposal.
+        let is_only_carried = change.cause == ChangeCause::Amendment && change.value.is_none();
+        let author = change.author.as_ref().filter(|_| !is_only_carried);
         ProvedChange {
             revision: Some(change.revision),
             time: change.time,

@@ -97,8 +97,7 @@ pub enum NotProvenError {
     NoSuchChangeInHistory,
     #[error(
         "the history does not show how the key got into this state, because it has a gap or leaves \
-         out the latest change: ask for the whole history, or verify the state without naming \
-         parties, and then the change as a question of its own"
+         out the latest change: ask for the whole history, or for a ledger"
     )]
     LastChangeHidden,
     #[error(

@@ -18,7 +18,7 @@ pub(crate) fn sentence(receipt: &ProvedOperation, answer: &Answer<'_>) -> String
     let sender = author(receipt.party.as_ref(), Some(&receipt.client_name));
     match answer {
         Answer::State(expected, change) => of_state(expected, change.as_ref(), time),
-        Answer::Change(expected, change) => of_change(expected, change, receipt.history(), time),
+        Answer::Change(expected, change) => of_change(expected, change, receipt.history()),
         Answer::History(history) => of_history(history, time),
         Answer::Call(ProvedCall { prefix, input, output, .. }) => format!(
             "The program at {} accepted the call {} from {sender} at {time}, and replied {}.",
@@ -60,7 +60,6 @@ fn of_change(
     expected: &ExpectedValue,
     change: &ProvedChange,
     history: Option<ProvedHistory>,
-    read_at: Timestamp,
 ) -> String {
     let key = quote(&expected.key);
     let what = match &expected.value {
@@ -69,16 +68,27 @@ fn of_change(
     };
     let when = change.time.map_or("an unknown time".to_owned(), |time| time.rounded().to_string());
     let how = how_it_was_made(change);
-    let is_deletion = expected.value.is_none();
-    let fate = match history.map(|history| history.page.present) {
+    let fate = match history {
+        Some(history) => fate_of(change, expected.value.is_none(), &history),
         None => "but may have changed since".to_owned(),
-        Some(None) if is_deletion => format!("and did not exist at {read_at}"),
-        Some(None) => format!("but had been DELETED by {read_at}"),
-        Some(Some(_)) if is_deletion => format!("but EXISTED again at {read_at}"),
-        Some(present) if present == change.revision => format!("and still had it at {read_at}"),
-        Some(Some(_)) => format!("but had been CHANGED again by {read_at}"),
     };
     format!("The key {key} was {what} at {when} {how}, {fate}.")
+}
+
+/// What has become of the key after a change.
+fn fate_of(change: &ProvedChange, is_deletion: bool, history: &ProvedHistory) -> String {
+    let time = history.time.rounded();
+    let last_revision = history.page.present.or(history.last_change().map(|last| last.revision));
+    let is_last = last_revision == change.revision;
+    match (is_deletion, history.page.present.is_some()) {
+        (false, true) if is_last => format!("and still had it at {time}"),
+        (false, true) => format!("but had been CHANGED again by {time}"),
+        (false, false) => format!("but had been DELETED by {time}"),
+        (true, true) => format!("but EXISTED again at {time}"),
+        (true, false) if is_last => format!("and did not exist at {time}"),
+        // Otherwise, a consent to this deletion would pass for the consent to a later one.
+        (true, false) => format!("but may have been written and deleted AGAIN by {time}"),
+    }
 }
 
 fn of_history(ProvedHistory { query, page, .. }: &ProvedHistory, time: Timestamp) -> String {
@@ -118,6 +128,7 @@ pub(crate) fn how_it_was_made(change: &ProvedChange) -> String {
         ChangeCause::Alone => format!("by {author} ALONE"),
         ChangeCause::Unknown => format!("by {author} with UNKNOWN consent"),
         ChangeCause::Program => format!("by a program that {author} called"),
+        ChangeCause::Amendment if change.party.is_none() => "by the administrators".to_owned(),
         ChangeCause::Amendment => format!("by the administrators in the name of {author}"),
         ChangeCause::Expiry => "by the expiry of its lease".to_owned(),
         ChangeCause::Revocation => format!("by {author} revoking its lease"),

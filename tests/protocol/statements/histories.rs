@@ -223,7 +223,9 @@ impl Run {
     fn assert_warnings(&self, claim: &Claim, verdict: &str) {
         if claim.revision.is_some() {
             let fate = match (self.present(), &claim.value) {
-                (None, None) => "and did not exist",
+                // If this is the last deletion, either sentence is true.
+                (None, None) if claim.revision == self.changes.keys().last().copied() => "",
+                (None, None) => "deleted AGAIN",
                 (None, Some(_)) => "but had been DELETED",
                 (Some(_), None) => "but EXISTED again",
                 (present, Some(_)) if present == claim.revision => "and still had it",
