@@ -5,6 +5,7 @@ use super::binaries::{Directory, Release};
 use super::users::{AS_ACME, AS_BOLT, snapshot_of};
 use crate::membership::upgrade::{SWITCH, history};
 use quorate_client::Denial;
+use quorate_config::ClusterFile;
 use quorate_core::wire;
 use quorate_kv::{ChangeCause, HistoryQuery, KvOperation, KvRefusal, KvResult};
 use serde_json::Value;
@@ -134,7 +135,11 @@ pub async fn found_with_mixed_releases(directory: &Directory) {
     for release in Release::ALL {
         let found = format!("{assemble} --set protocol_version=3 --dir {release:?}-founded");
         directory.run(release, &found).await;
-        let restore = format!("{restore} --party {parties} --dir {release:?}-restored");
+        let mut restore = format!("{restore} --party {parties} --dir {release:?}-restored");
+        if let Current = release {
+            let file = ClusterFile::load(&directory.path().join(OLD_CLUSTER_FILE)).expect("a file");
+            restore += &format!(" --cluster-id {}", file.id().0);
+        }
         directory.run(release, &restore).await;
     }
     for file in ["founded/cluster.toml", "restored/cluster.toml", "restored/base.state"] {
