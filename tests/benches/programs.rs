@@ -89,26 +89,29 @@ fn report(name: &str, compiling: Duration, Measured { time, work, .. }: &Measure
     ratio
 }
 
+fn measure_bank() {
+    let name = "bank-rust";
+    let path = format!("{}/../../target/guests/{name}.wasm", env!("CARGO_MANIFEST_DIR"));
+    let Ok(module) = std::fs::read(path) else {
+        println!("{name:20} is missing: run tests/external/guests/build.sh");
+        return;
+    };
+    let (mut store, compiling) = Store::with_program(&module);
+    store.run(&KvOperation::call(b"bank/", b"issue acme 1000000"));
+    let transfer = store.median(|_| "transfer bolt 1".into(), 5_000);
+    assert!(transfer.is_done, "the bank has refused");
+    report(name, compiling, &transfer);
+    let numbered = store.median(|run| format!("#{run} transfer bolt 1"), 5_000);
+    assert!(numbered.is_done, "the bank has refused");
+    report("  with a number", compiling, &numbered);
+}
+
 fn main() -> ExitCode {
     println!(
         "{:20} {:>10} {:>10} {:>10} {:>6}",
         "module", "compiling", "CPU time", "work", "ratio"
     );
-    for name in ["bank-rust", "bank-assemblyscript"] {
-        let path = format!("{}/../../target/guests/{name}.wasm", env!("CARGO_MANIFEST_DIR"));
-        let Ok(module) = std::fs::read(path) else {
-            println!("{name:20} is missing: run tests/external/guests/build.sh");
-            continue;
-        };
-        let (mut store, compiling) = Store::with_program(&module);
-        store.run(&KvOperation::call(b"bank/", b"issue acme 1000000"));
-        let transfer = store.median(|_| "transfer bolt 1".into(), 5_000);
-        assert!(transfer.is_done, "the bank has refused");
-        report(name, compiling, &transfer);
-        let numbered = store.median(|run| format!("#{run} transfer bolt 1"), 5_000);
-        assert!(numbered.is_done, "the bank has refused");
-        report("  with a number", compiling, &numbered);
-    }
+    measure_bank();
 
     let mut worst = 0.0_f64;
     for Sample { name, module } in samples::expensive() {

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Builds the example programs from source into target/guests, and installs what that needs. Needs rustup and npm.
+# Builds the example programs from source into target/guests, and installs what that needs. Needs rustup.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 out=$PWD/target/guests
 mkdir -p "$out"
 
-# Each builds in a copy, so that nothing is written into the sources.
+# It builds in a copy, so that nothing is written into the sources.
 rm -rf "$out/rust/examples"
-cp -rLp src/guest/rust src/guest/assemblyscript "$out"
+cp -rLp src/guest/rust "$out"
 (
     cd "$out/rust"
     unset RUSTUP_TOOLCHAIN
@@ -24,11 +24,6 @@ done
     cargo clippy --quiet --locked --workspace --target-dir "$out/clippy" -- --deny warnings
 )
 
-cp tests/external/guests/imports.ts "$out/assemblyscript"
-(
-    cd "$out/assemblyscript"
-    npm run --silent build
-    npx asc imports.ts --outFile ../imports-assemblyscript.wasm
-)
-cp "$out/assemblyscript/bank.wasm" "$out/bank-assemblyscript.wasm"
+# For the tests of upgrades. An empty custom section gives the same bank another digest.
+{ cat "$out/bank-rust.wasm"; printf '\0\2\1x'; } >"$out/bank-upgraded.wasm"
 wc --bytes "$out"/*.wasm

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Requires that approvers build the same modules: in different directories, with different home directories and settings,
-# and with and without the sources of the standard library. Needs rustup and npm, and changes no installed toolchain.
+# and with and without the sources of the standard library. Needs rustup, and changes no installed toolchain.
 set -euo pipefail
 guests=$(realpath "$(dirname "$0")/../../../src/guest")
 work=$(mktemp -d)
@@ -13,9 +13,8 @@ toolchain=$(realpath "$(rustc "+$pinned" --print sysroot)")
 build_as() (
     home=$1
     mkdir -p "$home"/{.cargo,.rustup/toolchains}
-    # These may name mirrors.
+    # This may name a mirror.
     cp "${CARGO_HOME:-$HOME/.cargo}/config.toml" "$home/.cargo" 2>/dev/null || true
-    cp "$HOME/.npmrc" "$home" 2>/dev/null || true
     mkdir "$home/.rustup/toolchains/$pinned"
     cp -r "$toolchain"/{bin,lib} "$home/.rustup/toolchains/$pinned"
     export HOME=$home CARGO_HOME=$home/.cargo RUSTUP_HOME=$home/.rustup
@@ -31,8 +30,7 @@ build_as() (
         rm -rf "$RUSTUP_HOME/toolchains/$pinned/lib/rustlib/src"
     fi
     ./build.sh auction bank registry
-    (cd ../assemblyscript && npm run --silent build)
-    sha256sum target/*.wasm ../assemblyscript/*.wasm
+    sha256sum target/*.wasm
 )
 
 build_as "$work/ann" remove >"$work/first"

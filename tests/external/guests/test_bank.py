@@ -1,4 +1,4 @@
-"""Runs the bank of each guest library in a real cluster, beside a faulty replica. Run build.sh first.
+"""Runs the example bank in a real cluster, beside a faulty replica. Run build.sh first.
 
 It runs `quorate` from PATH, or the binary that the variable QUORATE names.
 """
@@ -19,7 +19,8 @@ sys.path.append(str(Path(__file__).resolve().parents[3] / "src/python/quorate_cl
 import dev as quorate_dev  # noqa: E402
 
 GUESTS = Path(__file__).resolve().parents[3] / "target/guests"
-BANKS = {language: GUESTS / f"bank-{language}.wasm" for language in ["rust", "assemblyscript"]}
+BANK = GUESTS / "bank-rust.wasm"
+UPGRADED_BANK = GUESTS / "bank-upgraded.wasm"
 LARGEST = 2**64 - 1
 
 
@@ -62,15 +63,14 @@ class Cluster:
 def test_upgrade_warns_of_a_new_caller():
     with quorate_dev.start() as dev:
         cluster = Cluster(dev.printed)
-        assert "may write" not in cluster.install(BANKS["rust"], "--parties", "acme")
-        assert "cora may write" in cluster.install(BANKS["assemblyscript"], "--parties", "cora")
+        assert "may write" not in cluster.install(BANK, "--parties", "acme")
+        assert "cora may write" in cluster.install(UPGRADED_BANK, "--parties", "cora")
 
 
-@pytest.mark.parametrize("first, second", [("rust", "assemblyscript"), ("assemblyscript", "rust")])
-def test_money_is_conserved_beside_a_liar_and_a_killed_replica(first, second, tmp_path):
+def test_money_is_conserved_beside_a_liar_and_a_killed_replica(tmp_path):
     # Seven replicas tolerate both faults at once.
     options = ["--replicas", "7", "--byzantine", "2=client-liar", "--party-gateway", "bolt"]
-    with quorate_dev.start("--program", f"bank/={BANKS[first]}", *options) as dev:
+    with quorate_dev.start("--program", f"bank/={BANK}", *options) as dev:
         cluster = Cluster(dev.printed)
         assert cluster.run("acme", "call", "bank/", "issue bolt 86") == "86"
         assert "only acme" in cluster.run("bolt", "call", "bank/", "issue bolt 1", code=1)
@@ -85,7 +85,7 @@ def test_money_is_conserved_beside_a_liar_and_a_killed_replica(first, second, tm
         assert len(set(outputs)) == len(outputs) and 86 - unknown <= len(outputs) <= 86, answers
         assert cluster.run("acme", "call", "bank/", "total") == "86"
 
-        cluster.install(BANKS[second])
+        cluster.install(UPGRADED_BANK)
         assert cluster.run("cora", "call", "bank/", "transfer dune 6") == "6"
         assert "insufficient funds" in cluster.run("dune", "call", "bank/", "transfer cora 7", code=1)
         assert cluster.run("acme", "call", "bank/", "total") == "86"
@@ -93,10 +93,9 @@ def test_money_is_conserved_beside_a_liar_and_a_killed_replica(first, second, tm
         cluster.run("acme", "ledger", "verify", tmp_path / "ledger", "--require-from", "1")
 
 
-@pytest.mark.parametrize("bank", BANKS.values(), ids=BANKS.keys())
-def test_bank_refuses_what_would_create_money(bank, tmp_path):
+def test_bank_refuses_what_would_create_money(tmp_path):
     def call(text, code=0):
-        return run("program", "run", bank, text, "--state", tmp_path / "data.json", code=code)
+        return run("program", "run", BANK, text, "--state", tmp_path / "data.json", code=code)
 
     call("issue acme 5")
     assert "output  5\n" in call("transfer acme 5")
@@ -106,9 +105,7 @@ def test_bank_refuses_what_would_create_money(bank, tmp_path):
     assert "too large" in call(f"issue acme {LARGEST}", code=1)
 
 
-@pytest.mark.parametrize("bank", BANKS.values(), ids=BANKS.keys())
-def test_panic_tells_its_place(bank, tmp_path):
+def test_panic_tells_its_place(tmp_path):
     data = tmp_path / "data.json"
-    # Rust cannot parse the first, and the sum of the others overflows in both languages.
-    data.write_text(json.dumps({"balance/a": "x", "balance/b": str(LARGEST), "balance/c": "1"}))
-    assert "examples/bank" in run("program", "run", bank, "total", "--state", data, code=1)
+    data.write_text(json.dumps({"balance/a": "not a number"}))
+    assert "examples/bank" in run("program", "run", BANK, "total", "--state", data, code=1)

@@ -6,7 +6,7 @@ import json
 import subprocess
 
 import pytest
-from test_bank import BANKS, GUESTS, LARGEST, quorate_dev
+from test_bank import BANK, GUESTS, LARGEST, UPGRADED_BANK, quorate_dev
 
 CLUSTER = "c1" * 32
 PREFIX = "market/"
@@ -51,12 +51,11 @@ class Program:
         return json.loads((self.directory / "state.json").read_text())
 
 
-@pytest.mark.parametrize("first, second", [("rust", "assemblyscript"), ("assemblyscript", "rust")])
-def test_numbered_call_has_one_effect_even_across_an_upgrade(first, second, tmp_path):
-    bank = Program(BANKS[first], tmp_path)
+def test_numbered_call_has_one_effect_even_across_an_upgrade(tmp_path):
+    bank = Program(BANK, tmp_path)
     bank.call("issue acme 100")
     assert bank.call_twice("#200 transfer bolt 5") == "5"
-    bank.module = BANKS[second]
+    bank.module = UPGRADED_BANK
     assert bank.call("#199 transfer bolt 1") == "6"
     assert bank.call("#200 transfer bolt 5") == "5"
     assert bank.call("#200 transfer bolt 5", "acme", "--client", "billing") == "11"
@@ -70,16 +69,14 @@ def test_numbered_call_has_one_effect_even_across_an_upgrade(first, second, tmp_
         bank.call("#200 transfer bolt 5")
 
 
-@pytest.mark.parametrize("module", BANKS.values(), ids=BANKS.keys())
-def test_call_that_a_repair_has_undone_is_neither_confirmed_nor_run_again(module, tmp_path):
+def test_call_that_a_repair_has_undone_is_neither_confirmed_nor_run_again(tmp_path):
     (tmp_path / "state.json").write_text(json.dumps({"calls/acme/7": r"\x00" * 7 + r"\x07"}))
     with pytest.raises(Failed, match="used for another call"):
-        Program(module, tmp_path).call("#7 issue acme 1")
+        Program(BANK, tmp_path).call("#7 issue acme 1")
 
 
-@pytest.mark.parametrize("module", BANKS.values(), ids=BANKS.keys())
-def test_bank_pays_only_current_parties(module, tmp_path):
-    bank = Program(module, tmp_path)
+def test_bank_pays_only_current_parties(tmp_path):
+    bank = Program(BANK, tmp_path)
     bank.call("issue acme 100")
     for receiver in ["Bolt", "bol", "olt", "bolt/x", "echo"]:
         with refused("is no party"):
@@ -130,15 +127,6 @@ class Customer:
 
     def balance(self):
         return int(self.market.keys()[f"balances/{self.account}"])
-
-
-def test_assemblyscript_has_the_same_imports(tmp_path):
-    probe = Program(GUESTS / "imports-assemblyscript.wasm", tmp_path)
-    ann = Customer(probe, "ann")
-    facts = f"{PREFIX} {CLUSTER} acme,bolt,cora,dune app"
-    for message, verdict in [("signed", "true"), ("other", "false")]:
-        output = probe.call(f"{ann.account} {message} {ann.sign('signed').hex()}", "acme", "--client", "app")
-        assert output == f"{facts} {hashlib.sha256(message.encode()).hexdigest()} {verdict}"
 
 
 @pytest.fixture
