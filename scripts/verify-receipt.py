@@ -243,8 +243,6 @@ def require_version(kind, version, latest=LATEST_VERSION):
 
 
 def read_header(r):
-    if r.data.startswith(b"quorate receipt5"):
-        require_version("receipt", 1)
     header = re.match(rb"quorate receipt ([1-9][0-9]{0,4})\n", r.data)
     is_header = header and int(header[1]) < 2**16
     require(is_header, f"the file does not start with {HEADER.decode()!r}")
@@ -331,8 +329,7 @@ def parse_cluster_file(text):
     """Returns the genesis and the epoch proofs, which steps 1 and 3 authenticate."""
     try:
         tables = tomllib.loads(text)
-        # Only version 1 may omit the setting.
-        require_version("cluster file", tables["parameters"].get("protocol_version", 1))
+        require_version("cluster file", tables["parameters"]["protocol_version"])
         founders = [
             Record(replica=number, name=table["name"].encode(), key=parse_key(table["key"]))
             for number, table in enumerate(tables["replica"])
@@ -447,7 +444,7 @@ def parse_restore_point(text, cluster_id):
     """Returns the last seq of this cluster that its successor has kept. Nothing authenticates it."""
     try:
         tables = tomllib.loads(text)
-        require_version("cluster file", tables["parameters"].get("protocol_version", 1))
+        require_version("cluster file", tables["parameters"]["protocol_version"])
         origin = tables.get("restored")
         if origin is None or bytes.fromhex(origin["from_cluster"]) != cluster_id:
             raise InputError(

@@ -657,6 +657,8 @@ def check_forged_cluster_file(cluster, genuine):
     judge("no id", USAGE, forged, forged_file, "")
     judge("short id", USAGE, genuine, cluster.first_file, trusted[:-2])
     judge("other id", NOT_PROVEN, genuine, cluster.first_file, f"--cluster-id {'0' * 64}")
+    for setting in ["protocol_version = 2", "protocol_version = 5", ""]:
+        judge("unknown version", UNUSABLE, genuine, cluster.first_file.replace("protocol_version = 4", setting), trusted)
     judge("version 4.0", UNUSABLE, genuine, cluster.first_file.replace("protocol_version = 4", "protocol_version = 4.0"), trusted)
     renamed = cluster.first_file.replace('name = "bolt"\naddress', 'name = "bank"\naddress')
     judge("other names", NOT_PROVEN, genuine, renamed, trusted)
@@ -945,13 +947,6 @@ def mutate(receipt, rng):
             yield f"votes {i} and {i + 1} {name}", receipt[: votes_start - 8] + count + b"".join(changed)
 
 
-def check_old_version_gets_no_verdict(old, current):
-    options = f"--cluster-id {decode((current / 'receipt').read_bytes()).cluster.hex()}"
-    for of_receipt, of_cluster in [(old, old), (old, current), (current, old)]:
-        receipt = (of_receipt / "receipt").read_bytes()
-        judge(old.name, UNUSABLE, receipt, (of_cluster / "cluster.toml").read_text(), options)
-
-
 def check_fixtures():
     questions = {
         "receipt": written("invoice", "paid"),
@@ -961,8 +956,6 @@ def check_fixtures():
         "receipt-of-refusal": REFUSAL,
     }
     paths = sorted(ROOT.glob("tests/fixtures/v*/cluster/receipt*")) or sys.exit("no receipts in tests/fixtures")
-    for old in ROOT.glob("tests/fixtures/refused-v*"):
-        check_old_version_gets_no_verdict(old, paths[0].parent)
     mutants = 0
     for path in paths:
         receipt = path.read_bytes()
@@ -974,7 +967,7 @@ def check_fixtures():
             case = f"{path.relative_to(ROOT)}, {variant}"
             judge(case, VALID, receipt, cluster_text, options)
             for change, mutant in mutate(receipt, random.Random(case)):
-                names_version = re.match(rb"quorate receipt(5| [124-9]\n)", mutant)
+                names_version = re.match(rb"quorate receipt [124-9]\n", mutant)
                 code = UNUSABLE if names_version else NOT_PROVEN
                 judge(f"{case}, {change}", code, mutant, cluster_text, options)
                 mutants += 1

@@ -4,8 +4,8 @@
 //! genuine file would be reported as damaged or forged.
 //!
 //! Most files begin with a header line that names their kind and their version, such as
-//! `quorate receipt 3`. TOML files, ledgers and data directories have the version in a field, and
-//! report it with the same error.
+//! `quorate receipt 3`. TOML files and ledgers have the version in a field, and report it with the
+//! same error.
 
 use crate::wire::{self, Malformed, Wire};
 use std::fmt;
@@ -18,12 +18,6 @@ pub const VERSION: u16 = 3;
 /// The protocol versions that this binary supports (EP-15).
 pub const SUPPORTED_VERSIONS: RangeInclusive<u16> = VERSION..=4;
 
-/// The versions whose files this binary recognises only in order to refuse them.
-pub const RETIRED_VERSIONS: RangeInclusive<u16> = FIRST_VERSION..=2;
-
-/// Most files of this version do not name it.
-pub const FIRST_VERSION: u16 = 1;
-
 /// No header line is longer.
 pub const MAX_HEADER_BYTES: usize = 64;
 
@@ -32,7 +26,6 @@ pub const MAX_HEADER_BYTES: usize = 64;
 pub enum Format {
     Cluster,
     Party,
-    DataDirectory,
     /// A snapshot, or a segment of a ledger.
     Ledger,
     Base,
@@ -64,7 +57,6 @@ impl Format {
         match self {
             Format::Cluster => "cluster file",
             Format::Party => "party file",
-            Format::DataDirectory => "data directory",
             Format::Ledger => "snapshot or ledger",
             Format::Base => "base",
             Format::Receipt => "receipt",
@@ -105,9 +97,6 @@ impl Format {
 
     fn split_header(self, file: &[u8]) -> Option<(u16, &[u8])> {
         let rest = file.strip_prefix(b"quorate ")?.strip_prefix(self.name().as_bytes())?;
-        if self.is_first_version(*rest.first()?) {
-            return Some((FIRST_VERSION, rest));
-        }
         let rest = rest.strip_prefix(b" ")?;
         let end = rest.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n')?;
         let mut digits = str::from_utf8(&rest[..end]).ok()?;
@@ -120,36 +109,10 @@ impl Format {
         Some((version, &rest[end + 1..]))
     }
 
-    /// Whether this byte follows the name in a header of version 1. Most of these headers do not
-    /// name that version.
-    fn is_first_version(self, next: u8) -> bool {
-        match self {
-            Format::Receipt => next == b'5',
-            Format::Evidence => next == b'2',
-            _ => self.is_text() && matches!(next, b'\n' | b'\r'),
-        }
-    }
-
     /// Whether the header line is followed by hexadecimal text.
     fn is_text(self) -> bool {
         use Format::{AdminRequest, ClientRequest, MemberRequest, Proposal};
         matches!(self, Proposal | ClientRequest | MemberRequest | AdminRequest)
-    }
-
-    /// What the owner of a file of an earlier version can do.
-    fn advice_for_earlier_version(self) -> &'static str {
-        match self {
-            Format::Cluster | Format::DataDirectory | Format::Base => {
-                "Run its cluster with the binary that wrote it. To upgrade, found a new cluster in other \
-                 directories, and move the keys and leases with 'quorate import'"
-            }
-            Format::Ledger | Format::Receipt | Format::Evidence => "Use the binary that wrote it",
-            Format::Party
-            | Format::Proposal
-            | Format::ClientRequest
-            | Format::MemberRequest
-            | Format::AdminRequest => "Ask its author to create it again with this release",
-        }
     }
 }
 
@@ -157,12 +120,11 @@ impl fmt::Display for VersionError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.format.name();
         let found = self.found;
-        write!(out, "this {name} has protocol version {found}, but this binary cannot read it: ")?;
-        if found > VERSION {
-            return write!(out, "a later release wrote it. Use that release, or a newer one");
-        }
-        let advice = self.format.advice_for_earlier_version();
-        write!(out, "an earlier release wrote it, and the formats have changed since. {advice}")
+        write!(
+            out,
+            "this {name} has protocol version {found}, but this binary cannot read it: another \
+             release wrote it. Use that release"
+        )
     }
 }
 
@@ -185,9 +147,7 @@ mod tests {
 
     #[test]
     fn other_versions_are_named_whatever_follows() {
-        assert_eq!(refused_version(Format::Receipt, b"quorate receipt5"), Some(1));
         assert_eq!(refused_version(Format::Base, b"quorate base 1\n"), Some(1));
-        assert_eq!(refused_version(Format::Proposal, b"quorate proposal\r\n00"), Some(1));
         assert_eq!(refused_version(Format::Receipt, b"quorate receipt 300\n?"), Some(300));
     }
 

@@ -4,7 +4,7 @@ use super::parameter_table::ParameterTable;
 use super::parse::{ConfigKind, parse};
 use super::{AccessGrant, ConfigError, read, template, wrong};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey};
-use quorate_core::format::{FIRST_VERSION, Format, RETIRED_VERSIONS, VersionError};
+use quorate_core::format::{self, Format, VersionError};
 use quorate_core::hex::unhex;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Seq};
@@ -251,29 +251,30 @@ impl ClusterFile {
 /// they may differ between versions.
 ///
 /// The file names the version with which the cluster was founded. The cluster may have switched to
-/// a later one since (EP-15), so this binary need not support that version. But no cluster can
-/// switch from a retired version, and none can switch to a lower one.
+/// a later one since (EP-15), so this binary need not serve that version, but it must know it.
 fn require_version(path: &Path, text: &str) -> Result<(), ConfigError> {
-    let Some(found) = declared_version(text) else { return Ok(()) };
-    if RETIRED_VERSIONS.contains(&found) || found > version::LATEST {
-        let error = VersionError { format: Format::Cluster, found };
-        return Err(ConfigError::Version { path: path.to_owned(), error });
+    // The parser explains why a text is no cluster file, or why its version is no number.
+    let Ok(table) = toml::from_str::<toml::Table>(text) else { return Ok(()) };
+    if ConfigKind::in_table(&table) != Some(ConfigKind::Cluster) {
+        return Ok(());
     }
-    Ok(())
+    let declared = table
+        .get("parameters")
+        .and_then(|parameters| parameters.get("protocol_version"))
+        .ok_or_else(|| wrong(path, "[parameters] must contain protocol_version".into()))?;
+    match parse_version(declared) {
+        Some(found) if !(format::VERSION..=version::LATEST).contains(&found) => {
+            let error = VersionError { format: Format::Cluster, found };
+            Err(ConfigError::Version { path: path.to_owned(), error })
+        }
+        _ => Ok(()),
+    }
 }
 
-/// `None` if the text is no cluster file, or its version is no number. The parser then explains the
-/// mistake.
-fn declared_version(text: &str) -> Option<u16> {
-    let table: toml::Table = toml::from_str(text).ok()?;
-    if ConfigKind::in_table(&table) != Some(ConfigKind::Cluster) {
-        return None;
-    }
-    match table.get("parameters").and_then(|parameters| parameters.get("protocol_version")) {
-        // Only files of the first protocol version may omit `protocol_version`.
-        None => Some(FIRST_VERSION),
-        Some(toml::Value::String(number)) => number.parse().ok(),
-        Some(number) => number.as_integer()?.try_into().ok(),
+fn parse_version(value: &toml::Value) -> Option<u16> {
+    match value {
+        toml::Value::String(number) => number.parse().ok(),
+        number => number.as_integer()?.try_into().ok(),
     }
 }
 

@@ -5,7 +5,7 @@ use super::parse::printable_message;
 use super::template::{quoted, quoted_list};
 use super::{AccessGrant, ConfigError, read, wrong};
 use quorate_core::crypto::{Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer};
-use quorate_core::format::{self, FIRST_VERSION, Format, VersionError};
+use quorate_core::format::{self, Format, VersionError};
 use quorate_core::hex::{hex, unhex};
 use quorate_core::name::Name;
 use quorate_message::{PartyKeys, PartyRequest};
@@ -173,14 +173,13 @@ fn require_version(text: &str) -> Result<(), VersionError> {
     /// What the party files of all versions have in common.
     #[derive(Deserialize)]
     struct Declared {
-        /// Only the first version lacks it.
-        protocol_version: Option<u16>,
+        protocol_version: u16,
         #[serde(rename = "signatures")]
         _signatures: IgnoredAny,
     }
     // The caller explains why another text is no party file.
     let Ok(declared) = toml::from_str::<Declared>(text) else { return Ok(()) };
-    Format::Party.require_version(declared.protocol_version.unwrap_or(FIRST_VERSION))
+    Format::Party.require_version(declared.protocol_version)
 }
 
 impl RawParty {

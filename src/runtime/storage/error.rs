@@ -1,6 +1,5 @@
 //! Storage errors, as an operator reads them.
 
-use quorate_core::format::{FIRST_VERSION, Format, VERSION, VersionError};
 use quorate_core::types::ReplicaId;
 use rustix::io::Errno;
 use std::io;
@@ -160,7 +159,11 @@ pub enum StorageError {
         cluster: String,
     },
     /// Another version of this program wrote the data.
-    #[error("{}: {}", path.display(), describe_other_version(*found, *expected))]
+    #[error(
+        "{}: this file has format {found}, but this binary reads format {expected}: another release \
+         wrote it. Use that release",
+        path.display()
+    )]
     OtherVersion {
         path: PathBuf,
         /// The version found.
@@ -247,20 +250,6 @@ impl<T> IoResult<T> for io::Result<T> {
     fn or_full_or_fatal(self, doing: &'static str, path: &Path) -> Result<T, StorageError> {
         self.map_err(|error| StorageError::from_io(doing, path, error))
     }
-}
-
-/// The files of a data directory number their own formats. From protocol version 2 on, these
-/// numbers rise by one whenever [`VERSION`] does.
-fn describe_other_version(found: u32, expected: u32) -> String {
-    if found < expected {
-        let age = u16::try_from(expected - found).unwrap_or(u16::MAX);
-        let found = VERSION.saturating_sub(age).max(FIRST_VERSION);
-        return VersionError { format: Format::DataDirectory, found }.to_string();
-    }
-    format!(
-        "this file has format {found}, but this binary reads format {expected}: a later release wrote \
-         it. Use that release, or a newer one"
-    )
 }
 
 /// Describes why the file cannot be written, and the fix.
