@@ -326,6 +326,8 @@ def start_forged_cluster(old):
     for text in [Path("forged/cluster.toml").read_text(), re.sub(r"seq = \d+", "seq = 999999", honest), remove_origin(honest)]:
         Path("sent.toml").write_text(text)
         require_refusal("party join sent.toml --dir new-acme", "another cluster than")
+    require_refusal("party join forged/cluster.toml --dir new-acme --trust-copy", "another cluster than")
+    Path("new-acme/config/rebuilt.toml").unlink()
 
     for party in PARTIES:
         joined = quorate(f"party join forged/cluster.toml --dir new-{party} --trust-copy --admin-port {reserve_port(old.resources)}")

@@ -230,16 +230,29 @@ pub fn rebuilt_path(directory: &Path) -> PathBuf {
 
 /// Saves a restored cluster's file at [`rebuilt_path`], and returns that path. Does nothing unless
 /// the directory is that of a party which the file lists.
-pub fn save_rebuilt(directory: &Path, file: &ClusterFile) -> Result<Option<PathBuf>, InitError> {
+pub fn save_rebuilt(
+    directory: &Path,
+    file: &ClusterFile,
+) -> Result<Option<PathBuf>, FoundingError> {
     let own = PartyFile::load(&directory.join(CONFIG).join(OWN_FILE));
     if !own.is_ok_and(|own| require_listed(own.founder(), file).is_ok()) {
         return Ok(None);
     }
+    require_no_other_cluster(directory, file)?;
     let path = rebuilt_path(directory);
     match quorate_durable::replace_private(&path, |out| out.write_all(file.to_text().as_bytes())) {
         Ok(()) => Ok(Some(path)),
-        Err(error) => Err(InitError::Write { path, error }),
+        Err(error) => Err(InitError::Write { path, error }.into()),
     }
+}
+
+fn require_no_other_cluster(directory: &Path, file: &ClusterFile) -> Result<(), FoundingError> {
+    let config = directory.join(CONFIG);
+    let joined = config.join("cluster.toml");
+    if joined.exists() && ClusterFile::load(&joined)?.id() != file.id() {
+        return Err(FoundingError::OtherCluster(config));
+    }
+    Ok(())
 }
 
 /// The rules that both [`assemble`] and [`join`] check: a party does not trust the one that ran
@@ -339,9 +352,7 @@ pub fn join(
 
     let cluster = config.join("cluster.toml");
     let is_repeated = cluster.exists();
-    if is_repeated && ClusterFile::load(&cluster)?.id() != file.id() {
-        return Err(FoundingError::OtherCluster(config));
-    }
+    require_no_other_cluster(directory, file)?;
     let [replica, ..] = paths(directory, "replica");
     let [client, ..] = paths(directory, "client");
     // The cluster file comes last, so its presence shows that the other files are for its cluster.

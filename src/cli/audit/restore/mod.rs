@@ -124,7 +124,7 @@ impl Command {
         let restore = self.verify(service)?;
         let (terms, report) = restore.assemble(name, &parties, self.approvals, &self.new.set)?;
         let path = founding::publish(&self.new.dir, &terms.file)?;
-        let rebuilt = founding::save_rebuilt(&self.new.dir, &terms.file).map_err(Failure::local)?;
+        let rebuilt = founding::save_rebuilt(&self.new.dir, &terms.file)?;
         let stored = store_base(rebuilt.as_ref().unwrap_or(&path), &restore)?;
         let next_step = describe_next_step(&path, rebuilt.map(|_| &*self.new.dir));
         let text = format!("{terms}\n{stored}\n{next_step}");

@@ -60,7 +60,7 @@ fn load_base(
     let has_joined = options.directory.join(CONFIG).join("cluster.toml").exists();
     let rebuilt = founding::rebuilt_path(options.directory);
     let beside = if options.trusts_copy { options.cluster } else { &rebuilt };
-    if !options.trusts_copy && !has_joined {
+    if !has_joined {
         require_rebuilt(file, &rebuilt, options)?;
     }
     let Some(origin) = file.origin.as_ref().filter(|_| options.admitted.is_none()) else {
@@ -72,7 +72,7 @@ fn load_base(
     }
 }
 
-/// A file without an origin is refused, too, if the party has rebuilt one with it.
+/// Once a party has rebuilt a cluster, it joins no other one, even if it offers to trust a copy.
 fn require_rebuilt(
     file: &ClusterFile,
     rebuilt: &Path,
@@ -83,7 +83,7 @@ fn require_rebuilt(
         if own.id() != file.id() {
             return Err(SetupError::OtherRestore(rebuilt.into()));
         }
-    } else if file.origin.is_some() && options.admitted.is_none() {
+    } else if file.origin.is_some() && options.admitted.is_none() && !options.trusts_copy {
         return Err(SetupError::NotRebuilt(options.directory.into()));
     }
     Ok(())
