@@ -12,8 +12,8 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     }
     text += &format!("\n{}\n", table(health));
     text += &format!(
-        "\nVERIFIED is the checkpoint that {} replicas signed; its signatures were checked here. \
-         CLOCK is relative to the median.\nThe other numbers are reported by the replicas.\n",
+        "\nCHECKPOINT was signed by {} replicas, and verified here. The other numbers are only \
+         reported\nby the replicas. CLOCK is relative to the median.\n",
         health.committee.quorum()
     );
     if let Some(ms) = *probe_ms {
@@ -30,12 +30,17 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
         text += &format!("  - {warning}\n");
     }
     if !health.waits.is_empty() {
-        text += "\nLong waits of the last ten minutes. They accuse nobody: an outage, an overload, \
+        text += "\nLong waits of the last ten minutes. They accuse nobody: an outage, an overload,\n\
                  the primary or the party can cause each.\n";
         text += &format!("{}\n", table_of_waits(health));
     }
     let advice = health.advice.iter().map(|advice| advice.describe(health)).collect();
+    let silent = health.rows.iter().filter_map(|row| describe_silence(row, replicas)).collect();
+    let view_changes =
+        health.rows.iter().filter_map(|row| describe_view_change(row, replicas)).collect();
     let sections = [
+        ("Last seen:", &silent),
+        ("Last view change, in this epoch or an earlier one:", &view_changes),
         ("Change in progress:", &health.change),
         ("Diagnosis:", &health.diagnosis),
         ("Recommended actions:", &advice),
@@ -74,12 +79,9 @@ fn table(health: &Health) -> Table {
         "EXECUTED",
         "LAG",
         "CHECKPOINT",
-        "VERIFIED",
         "CLOCK",
         "SYNC",
-        "LAST SEEN",
         "VERSION",
-        "LAST VIEW CHANGE",
     ]);
     for row in &health.rows {
         table.add_row(cells(row, &health.replicas));
@@ -89,27 +91,17 @@ fn table(health: &Health) -> Table {
 
 fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
     let none = || "-".to_owned();
-    let seen = match row.last_seen_ago_ms {
-        Some(0) => "now".to_owned(),
-        Some(ms) => format!("{} ago", rounded_span(ms)),
-        None => "never".to_owned(),
-    };
     let state =
         row.problem.map_or_else(|| "participating".to_owned(), |problem| problem.to_string());
     let Ok(status) = &row.answer else {
         let unknown = std::iter::repeat_with(none).take(8);
-        let first = [replicas.name(row.id), state];
-        return first.into_iter().chain(unknown).chain([seen, none(), none()]).collect();
+        return [replicas.name(row.id), state].into_iter().chain(unknown).collect();
     };
     let view = if status.active {
         status.view.to_string()
     } else {
         format!("{} (requested)", status.view)
     };
-    let view_change = status.last_view_change.as_ref().map_or_else(none, |request| {
-        let reason = quote_truncated(request.reason.as_bytes());
-        format!("view {}, {} ago: {reason}", request.view, rounded_span(request.ago_ms))
-    });
     vec![
         replicas.name(row.id),
         state,
@@ -117,12 +109,26 @@ fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
         view,
         status.executed.to_string(),
         row.lag.map_or_else(none, |lag| lag.to_string()),
-        status.stable.to_string(),
         row.verified.as_ref().map_or_else(|_| "INVALID".to_owned(), u64::to_string),
         row.clock.map_or_else(none, |clock| format!("{:+.1}s", (clock.ms / 100) as f64 / 10.0)),
         status.sync_ms.map_or_else(none, |ms| rounded_span(ms).to_string()),
-        seen,
         display_bytes(status.version.as_bytes()),
-        view_change,
     ]
+}
+
+fn describe_silence(row: &Row, replicas: &Replicas) -> Option<String> {
+    let seen = match row.last_seen_ago_ms {
+        Some(0) => return None,
+        Some(ms) => format!("{} ago", rounded_span(ms)),
+        None => "never".to_owned(),
+    };
+    Some(format!("{}: {seen}", replicas.name(row.id)))
+}
+
+fn describe_view_change(row: &Row, replicas: &Replicas) -> Option<String> {
+    let request = row.answer.as_ref().ok()?.last_view_change.as_ref()?;
+    let name = replicas.name(row.id);
+    let ago = rounded_span(request.ago_ms);
+    let reason = quote_truncated(request.reason.as_bytes());
+    Some(format!("{name}: view {}, {ago} ago: {reason}", request.view))
 }

@@ -14,7 +14,8 @@ pub fn display_bytes(bytes: &[u8]) -> String {
 /// Quotes and truncates bytes. The truncation mark is outside the quotes, so no value can fake it.
 pub fn quote_truncated(bytes: &[u8]) -> String {
     let (text, mark) = truncate(bytes);
-    format!("\"{text}\"{mark}")
+    // Between double quotes, an apostrophe needs no escape.
+    format!("\"{}\"{mark}", text.replace("\\'", "'"))
 }
 
 /// Quotes and truncates a key in ASCII, so that an approver can tell it from one with look-alike
