@@ -19,7 +19,6 @@ enum StoreCommand {
     Put(kv::put::Put),
     Get(kv::get::Get),
     Del(kv::del::Del),
-    List(kv::list::List),
     Txn(kv::txn::Txn),
     Compact(kv::compact::Compact),
     Watch(kv::watch::Watch),
@@ -79,8 +78,6 @@ enum ClusterCommand {
     #[command(subcommand)]
     Client(cluster::client::Command),
     #[command(subcommand)]
-    Admin(cluster::admin::Command),
-    #[command(subcommand)]
     Proposal(cluster::proposal::Command),
     #[command(subcommand)]
     Evidence(audit::evidence::Command),
@@ -101,7 +98,6 @@ impl ClusterCommand {
         match self {
             ClusterCommand::Init(command) => command.run(globals, first_request),
             ClusterCommand::Party(command) => command.run(globals, &*service),
-            ClusterCommand::Admin(command) => command.run(globals),
             ClusterCommand::Config(Config::Parameters(command)) => command.run(globals),
             ClusterCommand::Config(Config::Check(command)) => command.run(globals),
             ClusterCommand::Node(command) => command.run(globals, service),
@@ -116,7 +112,7 @@ impl ClusterCommand {
     }
 }
 
-/// Show or change the cluster's parameters, and check configuration files
+/// Show or change parameters, and check configuration files
 #[derive(Subcommand)]
 enum Config {
     #[command(flatten)]
@@ -156,8 +152,8 @@ fn service_definition(name: &'static str) -> Command {
 }
 
 /// Parses the command line. Exits after a usage error, and after printing the help.
-fn parse<C: FromArgMatches>(definition: Command) -> (C, Globals) {
-    let matches = definition.try_get_matches().unwrap_or_else(|error| {
+fn parse<C: FromArgMatches>(mut definition: Command) -> (C, Globals) {
+    let matches = definition.try_get_matches_from_mut(std::env::args_os()).unwrap_or_else(|error| {
         let arguments = Vec::from_iter(std::env::args_os().skip(1));
         if error.kind() == ErrorKind::DisplayHelp && may_expect_verdict(&arguments) {
             let problem = "nothing was verified, because an argument asks for help: pass --help \
@@ -166,6 +162,11 @@ fn parse<C: FromArgMatches>(definition: Command) -> (C, Globals) {
         }
         if error.kind() == ErrorKind::UnknownArgument && has_replaced_expectation(&arguments) {
             clap::Error::raw(ErrorKind::UnknownArgument, audit::receipt::REPLACED_OPTIONS).exit();
+        }
+        if error.kind() == ErrorKind::InvalidSubcommand
+            && let Some(advice) = help::find_replacement(&definition, &arguments)
+        {
+            clap::Error::raw(ErrorKind::InvalidSubcommand, advice).exit();
         }
         error.exit()
     });
@@ -224,7 +225,6 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Put(command) => command.run(&globals),
         StoreCommand::Get(command) => command.run(&globals),
         StoreCommand::Del(command) => command.run(&globals),
-        StoreCommand::List(command) => command.run(&globals),
         StoreCommand::Txn(command) => command.run(&globals),
         StoreCommand::Compact(command) => command.run(&globals),
         StoreCommand::Watch(command) => command.run(&globals),
@@ -249,7 +249,7 @@ pub fn run_store() -> ExitCode {
         #[cfg(feature = "testing")]
         StoreCommand::Testing(command) => command.run(&globals),
         StoreCommand::Completions(command) => command.run(store_definition()),
-        StoreCommand::Manual(command) => command.run(store_definition()),
+        StoreCommand::Manual(command) => command.run(help::with_exit_codes(store_definition())),
     };
     Failure::exit_code(result, globals.output())
 }

@@ -5,18 +5,68 @@ mod tests;
 
 use crate::failure::{ERROR_NAMES, EXIT_CODES};
 use clap::Command;
+use std::ffi::OsString;
 
 /// Every visible command is in one group. A binary shows those that it has.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Try and measure", &["demo", "dev", "init", "byzantine-node", "bench"]),
-    ("Read and write", &["put", "get", "del", "list", "txn", "watch", "compact", "import"]),
-    ("Coordinate", &["lease", "lock", "elect"]),
+    (
+        "Use the store",
+        &["put", "get", "del", "txn", "watch", "lease", "lock", "elect", "compact", "import"],
+    ),
     ("Share records", &["policy", "consent", "history", "call", "program"]),
-    ("Run and monitor", &["node", "gateway", "user", "console", "status"]),
-    ("Found and change a cluster", &["party", "member", "client", "admin", "config", "proposal"]),
+    ("Run and monitor", &["status", "node", "gateway", "user", "console"]),
+    ("Found and change a cluster", &["party", "member", "client", "config", "proposal"]),
     ("Back up and audit", &["snapshot", "ledger", "receipt", "evidence"]),
+    ("Try and measure", &["demo", "dev", "init", "byzantine-node", "bench"]),
     ("Shell", &["completions"]),
 ];
+
+/// Longer lines are hard to read, even on a wide terminal.
+const MAX_WIDTH: usize = 100;
+
+/// A command that was removed, or that people expect from other tools.
+struct MissingCommand {
+    name: &'static str,
+    /// The command that does its task. A binary without that command gives no advice.
+    replacement: &'static str,
+    advice: &'static str,
+}
+
+const MISSING_COMMANDS: &[MissingCommand] = &[
+    MissingCommand {
+        name: "admin",
+        replacement: "party",
+        advice: "an admin key belongs to a party, so use one of these:
+  quorate party list
+  quorate party new-key NAME                        (was: admin new)
+  quorate party add FILE
+  quorate party remove NAME --keep-replicas
+  quorate party replace NAME FILE --keep-replicas
+  quorate party rotate FILE
+  quorate party approvals N",
+    },
+    MissingCommand {
+        name: "list",
+        replacement: "get",
+        advice: "use 'quorate get PREFIX --prefix', with --limit if there may be many keys",
+    },
+    MissingCommand {
+        name: "restore",
+        replacement: "snapshot",
+        advice: "use 'quorate snapshot restore'",
+    },
+    MissingCommand { name: "version", replacement: "status", advice: "use 'quorate --version'" },
+];
+
+/// Explains what to type instead, if the arguments begin with a missing command.
+pub fn find_replacement(root: &Command, arguments: &[OsString]) -> Option<String> {
+    let mut before_any_command =
+        arguments.iter().take_while(|argument| root.find_subcommand(argument).is_none());
+    let missing = before_any_command
+        .find_map(|argument| MISSING_COMMANDS.iter().find(|missing| argument == missing.name))?;
+    root.find_subcommand(missing.replacement)?;
+    Some(format!("there is no command '{}': {}\n", missing.name, missing.advice))
+}
 
 /// The groups of which this binary has a command.
 fn groups(root: &Command) -> impl Iterator<Item = (&'static str, Vec<&Command>)> {
@@ -30,20 +80,30 @@ fn groups(root: &Command) -> impl Iterator<Item = (&'static str, Vec<&Command>)>
 pub fn complete(root: Command) -> Command {
     let header = root.get_styles().get_header();
     let literal = root.get_styles().get_literal();
-    let mut template = String::from("{about}\n\n{usage-heading} {usage}\n");
+    let mut template =
+        String::from("{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}");
+    template += &format!("{header}Global options:{header:#}\n{{options}}{{after-help}}");
+
+    let mut sections = Vec::new();
     for (title, commands) in groups(&root) {
-        template += &format!("\n{header}{title}:{header:#}\n");
+        let mut section = format!("{header}{title}:{header:#}");
         for command in commands {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            template += &format!("  {literal}{:15}{literal:#} {about}\n", command.get_name());
+            section += &format!("\n  {literal}{:15}{literal:#} {about}", command.get_name());
         }
+        sections.push(section);
     }
-    template += &format!("\n{header}Global options:{header:#}\n{{options}}{{after-help}}");
     let name = root.get_name();
     let hint = format!("Run '{name} COMMAND --help' for a command's options and examples.");
     root.help_template(template)
-        .after_long_help(format!("{EXIT_CODES}\n\n{ERROR_NAMES}\n\n{hint}"))
+        .before_help(sections.join("\n\n"))
         .after_help(hint)
+        .max_term_width(MAX_WIDTH)
         .subcommand_required(true)
         .arg_required_else_help(true)
+}
+
+/// The manual page has room for what only scripts need.
+pub fn with_exit_codes(root: Command) -> Command {
+    root.after_long_help(format!("{EXIT_CODES}\n\n{ERROR_NAMES}"))
 }

@@ -1,6 +1,5 @@
 //! Commands that found a cluster, inspect it and change it.
 
-pub mod admin;
 mod amend;
 pub mod client;
 pub mod config_check;

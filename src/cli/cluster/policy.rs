@@ -36,7 +36,8 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate policy set audit/ write-once --admin-key keys/admin.key
   quorate policy set names/ owned --parties acme,bolt --admin-key keys/admin.key
-  quorate policy set contracts/ consent --parties acme,bolt,cora --needed 2 --admin-key keys/admin.key
+  quorate policy set contracts/ consent --parties acme,bolt,cora --needed 2 \\
+      --admin-key keys/admin.key
   quorate policy set bank/ program --code bank.wasm --parties acme,bolt --admin-key keys/admin.key")]
     Set(Set),
     /// Propose to stop a program, and to freeze its keys

@@ -17,7 +17,7 @@ See [values](scripts.md#values) for the forms of times, sizes and rights, and [J
 ";
 
 fn root() -> Command {
-    let mut root = store_definition().disable_help_subcommand(true);
+    let mut root = store_definition().disable_help_subcommand(true).term_width(super::MAX_WIDTH);
     root.build();
     root
 }
@@ -64,6 +64,23 @@ fn help_lists_each_visible_command_once() {
 }
 
 #[test]
+fn root_help_fits_on_about_one_screen() {
+    let help = root().render_help().to_string();
+    assert!(help.lines().count() <= 62, "{help}");
+}
+
+#[test]
+fn missing_command_is_answered_with_its_replacement() {
+    let advice = |line: &str| {
+        let arguments = Vec::from_iter(line.split(' ').map(Into::into));
+        super::find_replacement(&root(), &arguments).unwrap_or_default()
+    };
+    assert!(advice("admin list").contains("party list"));
+    assert!(advice("-o json list acme/").contains("--prefix"));
+    assert_eq!(advice("receipt list"), "");
+}
+
+#[test]
 fn option_takes_the_same_kind_of_value_in_every_command() {
     let root = root();
     let mut kinds = BTreeMap::<_, BTreeSet<_>>::new();
@@ -91,6 +108,10 @@ fn each_command_has_valid_examples() {
         if !command.has_subcommands() && !help.contains(full_name(command)) {
             problems.push(format!("{} has no example", full_name(command)));
         }
+        // Nobody could copy an example that the help has wrapped.
+        let examples = help.lines().filter(|line| line.starts_with("  quorate "));
+        let too_long = examples.filter(|line| line.len() > super::MAX_WIDTH);
+        problems.extend(too_long.map(|line| format!("{line}: too long")));
         // A whole cluster id would make the examples hard to read.
         let digest = "0".repeat(64);
         let help = help.replace("$ID", &digest).replace("$CODE", &digest);

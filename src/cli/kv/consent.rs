@@ -15,7 +15,7 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-/// Propose, review and approve changes of keys under a consent policy
+/// Propose and approve changes of keys that need consent
 ///
 /// The client acts for its party, and needs the rights to read and write the policy's whole prefix.
 #[derive(Subcommand)]

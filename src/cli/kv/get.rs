@@ -1,7 +1,7 @@
 //! `quorate get`: reads the value of a key.
 
-use super::args::Key;
-use super::list::print_items;
+use super::args::{Hex, parse_hex, text_or_hex};
+use super::list::ListArgs;
 use super::read::{ReadArgs, ReadFrom, SourceJson};
 use crate::Failure;
 use crate::globals::{Globals, Saved};
@@ -13,25 +13,34 @@ use quorate_kv::{Action, Item, KvOperation, KvOutcome, Range};
 use quorate_session::ReadSource;
 use quorate_state::KeyRange;
 use serde::Serialize;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Read the value of a key
+/// Read the value of a key, or list the keys with a prefix
 ///
-/// Prints the raw bytes of the value.
+/// Prints the raw bytes of the value. With --prefix, it lists keys in order, from a snapshot at one
+/// revision. If you add '--read ordered', keys may change between the pages of a long list.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate get acme/greeting
   quorate get acme/greeting --revision 12 --writer
   quorate get acme/greeting --receipt greeting.receipt
-  quorate get acme/users/ --prefix -o json
+  quorate get acme/users/ --prefix --limit 20 -o json
+  quorate get --prefix --keys-only
 
 Exits with 1 if the key does not exist.")]
 pub struct Get {
-    #[command(flatten)]
-    key: Key,
-    /// Get all keys with this prefix, in the format of 'quorate list'
+    /// The key; with --prefix, omit it to list all keys
+    #[arg(required_unless_present_any = ["key_hex", "prefix"], conflicts_with = "key_hex")]
+    key: Option<OsString>,
+    /// The key in hexadecimal, for binary keys
+    #[arg(long, value_name = "HEX", value_parser = parse_hex)]
+    key_hex: Option<Hex>,
+    /// List all keys that begin with KEY
     #[arg(long, conflicts_with = "receipt")]
     prefix: bool,
+    #[command(flatten)]
+    list: ListArgs,
     #[command(flatten)]
     options: ReadArgs,
     /// Make an ordered read, and write its receipt to this new file
@@ -49,9 +58,9 @@ struct GetJson {
 
 impl Get {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
-        let key = self.key.bytes();
+        let key = text_or_hex(&self.key, &self.key_hex).unwrap_or_default();
         if self.prefix {
-            return print_items(globals, &self.options, KeyRange::prefix(&key), u32::MAX);
+            return self.list.list(globals, key, &self.options);
         }
         let (ReadResult { found, how }, saved) = self.read(globals, &key)?;
         let mut writers = self.options.writer.then(Writers::default);

@@ -1,4 +1,4 @@
-//! `quorate list`: lists keys and values.
+//! `quorate get --prefix`: lists keys and values.
 
 use super::args::{Hex, parse_hex, text_or_hex};
 use super::read::{ReadArgs, ReadFrom, SourceJson};
@@ -12,38 +12,21 @@ use quorate_client::{Error, Item, KeyRange, Range};
 use serde::Serialize;
 use std::ffi::OsString;
 
-/// List keys and their values
-///
-/// Lists keys in order, from a snapshot at one revision. With '--read ordered', keys may change
-/// between the pages of a long list.
 #[derive(Args)]
-#[command(after_help = "Examples:
-  quorate list
-  quorate list acme/users/ --limit 20 -o json
-  quorate list acme/users/ --from acme/users/mary
-  quorate list --prefix-hex 61636d652f00")]
-pub struct List {
-    /// Prefix of the keys [default: all keys]
-    #[arg(conflicts_with = "prefix_hex")]
-    prefix: Option<OsString>,
-    /// The prefix in hexadecimal, for binary keys
-    #[arg(long, value_name = "HEX", value_parser = parse_hex)]
-    prefix_hex: Option<Hex>,
-    /// First key to list, for pagination
-    #[arg(long, value_name = "KEY", conflicts_with = "from_hex")]
+pub struct ListArgs {
+    /// With --prefix: the first key to list, for pagination
+    #[arg(long, value_name = "KEY", requires = "prefix", conflicts_with = "from_hex")]
     from: Option<OsString>,
-    /// The first key in hexadecimal
-    #[arg(long, value_name = "HEX", value_parser = parse_hex)]
+    /// With --prefix: the first key in hexadecimal
+    #[arg(long, value_name = "HEX", requires = "prefix", value_parser = parse_hex)]
     from_hex: Option<Hex>,
-    /// Maximum number of keys
-    #[arg(long, value_name = "N", default_value_t = 100,
+    /// With --prefix: the maximum number of keys [default: all]
+    #[arg(long, value_name = "N", requires = "prefix",
           value_parser = clap::value_parser!(u32).range(1..))]
-    limit: u32,
-    /// Print only the keys, one per line
-    #[arg(long, conflicts_with = "writer")]
+    limit: Option<u32>,
+    /// With --prefix: print only the keys, one per line
+    #[arg(long, requires = "prefix", conflicts_with = "writer")]
     keys_only: bool,
-    #[command(flatten)]
-    options: ReadArgs,
 }
 
 #[derive(Serialize)]
@@ -55,32 +38,28 @@ struct ListJson<T> {
     how: SourceJson,
 }
 
-impl List {
-    pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
-        let prefix = text_or_hex(&self.prefix, &self.prefix_hex).unwrap_or_default();
+impl ListArgs {
+    pub fn list(
+        &self,
+        globals: &Globals,
+        prefix: Vec<u8>,
+        options: &ReadArgs,
+    ) -> Result<(), Failure> {
         let from = text_or_hex(&self.from, &self.from_hex).unwrap_or_default();
         let keys =
             KeyRange { until: KeyRange::prefix(&prefix).until, from: from.max(prefix).into() };
-        if !self.keys_only {
-            return print_items(globals, &self.options, keys, self.limit);
+        let (listing, writers) = read(globals, options, keys, self.limit.unwrap_or(u32::MAX))?;
+        if self.keys_only {
+            let line =
+                |item: &Item| format!("{}\n", String::from_utf8_lossy(&item.key).escape_debug());
+            let text = || listing.items.iter().map(line).collect();
+            return print_listing(globals.output(), &listing, text, |item| KeyJson::new(&item.key));
         }
-        let (listing, _) = read(globals, &self.options, keys, self.limit)?;
-        let line = |item: &Item| format!("{}\n", String::from_utf8_lossy(&item.key).escape_debug());
-        let text = || listing.items.iter().map(line).collect();
-        print_listing(globals.output(), &listing, text, |item| KeyJson::new(&item.key))
+        let text = || format!("{}\n", table(&listing.items, writers.as_ref()));
+        print_listing(globals.output(), &listing, text, |item| {
+            ItemJson::new(item, writers.as_ref())
+        })
     }
-}
-
-/// Reads and prints the first `limit` keys of a range, with their values.
-pub(super) fn print_items(
-    globals: &Globals,
-    options: &ReadArgs,
-    keys: KeyRange,
-    limit: u32,
-) -> Result<(), Failure> {
-    let (listing, writers) = read(globals, options, keys, limit)?;
-    let text = || format!("{}\n", table(&listing.items, writers.as_ref()));
-    print_listing(globals.output(), &listing, text, |item| ItemJson::new(item, writers.as_ref()))
 }
 
 fn read(

@@ -1,4 +1,4 @@
-//! What `get` and `list` share: their options, and the report of how a result was read.
+//! What the reads of one key and of a prefix share: their options, and the report of how a result was read.
 
 use clap::{Args, ValueEnum};
 use quorate_client::{ReadMode, ReadSource};

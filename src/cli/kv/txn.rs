@@ -28,7 +28,8 @@ use std::path::PathBuf;
 #[derive(Args)]
 #[command(verbatim_doc_comment)]
 #[command(after_help = "Examples:
-  quorate txn 'if absent acme/leader' 'put acme/leader host-1' 'put acme/epoch 7' else 'get acme/leader'
+  quorate txn 'if absent acme/leader' 'put acme/leader host-1' 'put acme/epoch 7' \\
+      else 'get acme/leader'
   quorate txn --file move.txn")]
 pub struct Txn {
     /// Conditions and actions

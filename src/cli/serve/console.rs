@@ -10,7 +10,7 @@ use quorate_console::{ConsoleError, ConsoleOptions, Token};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Serve a web page that shows the cluster, its protocol and its data
+/// Serve a web page that shows the cluster and its data
 ///
 /// The console is a client, so it trusts no replica: the page separates what it has verified from
 /// what the replicas merely report. Anyone with the printed URL can read what this client can read.

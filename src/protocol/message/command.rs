@@ -158,7 +158,7 @@ pub enum CommandRefusal {
         "the client with a party's name is revoked only with the party: rotate its keys, or remove its rights"
     )]
     PartyClient,
-    #[error("no administrator has this name: see 'quorate admin list'")]
+    #[error("no administrator has this name: see 'quorate party list'")]
     NotAnAdmin,
     /// The replica is neither a member nor admitted.
     #[error("replica {0} is not a member")]

@@ -149,7 +149,7 @@ pub enum PolicyRefusal {
     Prefix,
     #[error(
         "a consent policy names 1 to {MAX_PARTIES} distinct current parties, and needs 1 to that many of \
-         them: see 'quorate admin list'"
+         them: see 'quorate party list'"
     )]
     Parties,
     #[error(

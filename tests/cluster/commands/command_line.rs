@@ -26,18 +26,21 @@ fn client_commands_return_results_and_exit_codes() {
     let json: serde_json::Value = serde_json::from_str(&json).expect("one object");
     assert_eq!((code, &json["value"]), (Some(0), &"bye".into()));
     assert_eq!(json["how"]["read"], "ordered");
-    let (code, json) = run(&["list", "gree", "-o", "json"]);
+    let (code, json) = run(&["get", "--prefix", "gree", "-o", "json"]);
     let json: serde_json::Value = serde_json::from_str(&json).expect("one object");
     assert_eq!((code, &json["items"][0]["key"]), (Some(0), &"greeting".into()));
     assert_eq!(json["next_hex"], serde_json::Value::Null);
     assert_eq!(run(&["put", "grey", "sky"]).0, Some(0));
-    let (_, json) = run(&["list", "gre", "--limit", "1", "-o", "json"]);
+    let (_, json) = run(&["get", "--prefix", "gre", "--limit", "1", "-o", "json"]);
     let json: serde_json::Value = serde_json::from_str(&json).expect("one object");
     let next = json["next_hex"].as_str().expect("the list continues");
-    let (code, json) = run(&["list", "gre", "--from-hex", next, "-o", "json"]);
+    let (code, json) = run(&["get", "--prefix", "gre", "--from-hex", next, "-o", "json"]);
     let json: serde_json::Value = serde_json::from_str(&json).expect("one object");
     assert_eq!((code, json["items"].as_array().map(Vec::len)), (Some(0), Some(1)));
     assert_eq!(json["items"][0]["key"], "grey");
+    let (_, status) = run(&["status"]);
+    let header = status.lines().find(|line| line.contains("REPLICA")).expect("a table");
+    assert!(header.len() <= 100, "{status}");
     assert_eq!(run(&["del", "greeting"]).0, Some(0));
     assert_eq!(run(&["put", "", "value"]).0, Some(1));
     assert_eq!(processes.terminate(2).and_then(|status| status.code()), Some(0));
@@ -58,7 +61,7 @@ fn commands_accept_keys_and_values_of_any_bytes() {
     };
     assert_eq!(run(&["put", "--key-hex", "00fe", "-"]).0, Some(0));
     assert_eq!(run(&["get", "--key-hex", "00FE"]), (Some(0), b"\0value\xff".to_vec()));
-    let (code, json) = run(&["list", "--prefix-hex", "00", "-o", "json"]);
+    let (code, json) = run(&["get", "--prefix", "--key-hex", "00", "-o", "json"]);
     let json: serde_json::Value = serde_json::from_slice(&json).expect("one object");
     assert_eq!((code, &json["items"][0]["key_hex"]), (Some(0), &"00fe".into()));
     assert_eq!(run(&["del", "--key-hex", "00fe"]).0, Some(0));
@@ -75,8 +78,8 @@ fn rejects_missing_or_ambiguous_keys_and_values() {
         &["get"],
         &["get", "key", "--key-hex", "00"],
         &["del", "--key-hex", "no"],
-        &["list", "key", "--prefix-hex", "00"],
-        &["list", "--from", "key", "--from-hex", "00"],
+        &["get", "key", "--limit", "1"],
+        &["get", "--prefix", "--from", "key", "--from-hex", "00"],
     ];
     for arguments in &refused {
         assert_usage(arguments);
@@ -99,7 +102,7 @@ fn transaction_changes_several_keys_and_history_can_be_read_until_it_is_deleted(
     assert_eq!(run(&["put", "leader", "host-2"]).0, Some(0));
     assert_eq!(run(&["get", "leader"]), (Some(0), "host-2".to_owned()));
     assert_eq!(run(&["get", "leader", "--revision", "2"]), (Some(0), "host-1".to_owned()));
-    let (_, listed) = run(&["list", "--revision", "2", "-o", "json"]);
+    let (_, listed) = run(&["get", "--prefix", "--revision", "2", "-o", "json"]);
     let listed: serde_json::Value = serde_json::from_str(&listed).expect("one object");
     assert_eq!(listed["items"].as_array().map(Vec::len), Some(2));
     let (_, got) = run(&["get", "lead", "--prefix", "--revision", "2", "-o", "json"]);
@@ -220,7 +223,7 @@ fn changes_are_watched_and_locks_and_leases_end() {
     assert_eq!(shell("exit 9").0, Some(9));
     // Nothing that the command has started goes on without the lock.
     assert_eq!(shell("setsid sh -c 'sleep 2; echo late' & exit 0"), (Some(0), String::new()));
-    assert_eq!(run(&["list", "backup"]).1.lines().count(), 1, "only the header");
+    assert_eq!(run(&["get", "--prefix", "backup"]).1.lines().count(), 1, "only the header");
     assert_eq!(run(&["elect", "backup"]), (Some(1), String::new()));
     let mut holders = quorate()
         .args(["elect", "backup", "--follow", "-o", "json", "--config", &config])
@@ -423,13 +426,13 @@ fn change_needs_both_of_two_administrators() {
     };
     let first = "--admin-key keys/admin-0.key";
     let second = "--admin-key second/keys/admin.key";
-    let request = processes.request("admin new admin-1 --dir second");
-    let unconfirmed = processes.expect(2, &format!("admin add admin-1.admin {first}"));
+    let request = processes.request("party new-key admin-1 --dir second");
+    let unconfirmed = processes.expect(2, &format!("party add admin-1.admin {first}"));
     assert!(unconfirmed.contains("nothing was signed"));
-    let admins = format!("admin add {request} --approvals 2 {first}");
+    let admins = format!("party add {request} --approvals 2 {first}");
     assert!(processes.expect(1, &admins).contains("one lost key blocks all changes"));
     processes.expect(0, &format!("{admins} --force"));
-    assert_eq!(processes.json("admin list")["approvals"], 2);
+    assert_eq!(processes.json("party list")["approvals"], 2);
     let by_client = processes.expect(1, "config set window=64 --admin-key keys/client-0.key");
     assert!(by_client.contains("is no administrator's key"), "{by_client}");
 

@@ -19,9 +19,9 @@ async fn etcdctl_habits_work() {
         .arg(&cluster.layout.clients[0]);
     txn.stdin(File::open(lines).expect("the file exists"));
     assert!(block_in_place(|| txn.output()).expect("the binary starts").status.success());
-    assert_eq!(run("list --keys-only"), "a/1\na/2\nb\n");
+    assert_eq!(run("get --prefix --keys-only"), "a/1\na/2\nb\n");
     assert!(run("del a/ --prefix").starts_with("deleted 2 "));
-    assert_eq!(run("list --keys-only"), "b\n");
+    assert_eq!(run("get --prefix --keys-only"), "b\n");
     let page = |path| block_in_place(|| admin::get(cluster.node(0).admin_address(), path));
     assert!(page("/").expect("a page").1.contains("/metrics"));
     let (_, metrics) = page("/metrics").expect("a page");
@@ -65,7 +65,7 @@ fn common_mistakes_get_advice() {
     has(2, "consent show acme/1", "use 'quorate proposal'");
     has(2, "consent approve acme/1", "use 'quorate proposal'");
     has(2, "proposal show 1 --config config/client-0.toml", "use 'quorate consent'");
-    expect_exit(layout, 0, "admin new echo --dir new/vault");
+    expect_exit(layout, 0, "party new-key echo --dir new/vault");
 
     let check = "config check config/replica-0.toml";
     let file = &layout.replicas[0];

@@ -26,7 +26,7 @@ fn lease_id_of_every_command_is_accepted_by_revoke() {
     std::fs::write(cluster.layout.directory.join("txn"), "get k").expect("a writable disk");
     for (line, pointer) in [
         ("get k", "/lease"),
-        ("list", "/items/0/lease"),
+        ("get --prefix", "/items/0/lease"),
         ("txn --file txn", "/results/0/items/0/lease"),
         ("lease list", "/leases/0"),
         (&format!("lease show {lease}"), "/lease"),
@@ -47,7 +47,7 @@ fn lease_id_of_every_command_is_accepted_by_revoke() {
     assert_eq!(event["lease"], lease);
 
     assert_eq!(run(&format!("lease revoke {lease}"))["keys"][0]["key"], "k");
-    assert_eq!(run("list")["items"], Value::Array(Vec::new()));
+    assert_eq!(run("get --prefix")["items"], Value::Array(Vec::new()));
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn printed_times_and_keys_are_accepted_as_bounds() {
     let receipt = run("receipt verify receipt --question operation");
     let time = receipt["proven"]["time"].as_str().expect("a time");
     assert_eq!(run(&format!("ledger show ledger --since {time}"))["operation"]["key"], "b");
-    assert_eq!(run("list b --from a")["items"][0]["key"], "b", "--from keeps the prefix");
+    assert_eq!(run("get b --prefix --from a")["items"][0]["key"], "b", "--from keeps the prefix");
 }
 
 #[test]

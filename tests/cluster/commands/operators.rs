@@ -168,7 +168,7 @@ fn commands_end_without_error_if_output_is_closed() {
     assert_eq!(run_client(&directory, &["put", "key", "value"]).status.code(), Some(0));
     let commands = [
         &["get", "key"][..],
-        &["list", "-o", "json"],
+        &["get", "--prefix", "-o", "json"],
         &["put", "key", "other"],
         &["status", "--watch"],
         &["status", "--watch", "-o", "json"],

@@ -295,6 +295,10 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
         let file = ClusterFile::load(&layout.directory.join("out/cluster.toml")).expect("a file");
         assert!(shown.contains(&file.clients[1].key.to_string()), "{shown}");
     }
+    fs::remove_file(layout.directory.join("bolt/cluster.toml")).expect("its own build");
+    let other = format!("{restore} --dir bolt {RESTORE} --revision-margin 7000000000");
+    assert!(expect_exit(layout, 7, &other).contains("has already joined another cluster"));
+
     let configs = |file| parties.map(|name| layout.directory.join(name).join("config").join(file));
     let replicas = configs("replica.toml").to_vec();
     let clients = configs("client.toml").to_vec();
@@ -453,8 +457,8 @@ async fn proof_of_a_consent_outlasts_its_request_its_value_and_its_cluster() {
     let old = start_processes(&files, &[0, 1, 2, 3, 4]);
     let govern = |line: &str| old.expect(0, &format!("{line} --admin-key keys/admin-0.key"));
     govern(&format!(
-        "admin add {} --approvals 1 --force",
-        old.request("admin new bolt --dir bolt")
+        "party add {} --approvals 1 --force",
+        old.request("party new-key bolt --dir bolt")
     ));
     old.expect(0, "client add app --dir app --allow rw:deal/ --admin-key bolt/keys/admin.key");
     govern("policy set deal/ consent --parties bolt,admin-0");

@@ -24,7 +24,7 @@ fn approval(proposal: &Value) -> String {
 fn start_with_rights() -> (Cluster, ReplicaProcesses) {
     let (cluster, processes) = start();
     processes.expect(0, &format!("client rights app --add rw:p/ {KEY}"));
-    processes.expect(0, &format!("admin approvals 2 --force {KEY}"));
+    processes.expect(0, &format!("party approvals 2 --force {KEY}"));
     (cluster, processes)
 }
 
@@ -159,7 +159,7 @@ fn program_runs_without_a_cluster() {
 fn squatted_name_is_reassigned_and_the_prefix_stays_protected() {
     let (cluster, processes) = start_with_rights();
     processes.expect(0, &format!("policy set p/ owned {BOTH_KEYS}"));
-    processes.expect(0, &format!("admin approvals 1 --force {BOTH_KEYS}"));
+    processes.expect(0, &format!("party approvals 1 --force {BOTH_KEYS}"));
     for key in ["p/bolt", "p/spam", "p/own"] {
         processes.expect(0, &format!("put {key} squatted"));
     }

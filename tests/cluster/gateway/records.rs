@@ -28,8 +28,8 @@ pub(super) const BOTH_KEYS: &str = "--admin-key keys/admin-0.key --admin-key bol
 pub(super) fn start() -> (Cluster, ReplicaProcesses) {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let bolt = processes.request("admin new bolt --dir bolt");
-    processes.expect(0, &format!("admin add {bolt} --approvals 1 --force {KEY}"));
+    let bolt = processes.request("party new-key bolt --dir bolt");
+    processes.expect(0, &format!("party add {bolt} --approvals 1 --force {KEY}"));
     let add =
         "client add app --dir app --allow r: --allow rw:deal/ --admin-key bolt/keys/admin.key";
     processes.expect(0, add);
@@ -111,7 +111,8 @@ fn parties_change_a_record_only_together() {
     let wider =
         processes.expect(0, &format!("client rights app --allow rw:acme/ --save wider {KEY}"));
     assert_has(&wider, &["bolt     0         app", "WARNING: app may write outside \"bolt/\""]);
-    let removal = processes.expect(0, &format!("admin remove bolt --save removal {KEY}"));
+    let removal =
+        processes.expect(0, &format!("party remove bolt --keep-replicas --save removal {KEY}"));
     assert_has(&removal, &["admin-0  4", "nor that policy can ever change"]);
     let lift = processes.expect(0, &format!("policy lift deal/ {KEY}"));
     assert_has(&lift, &["LIFTS", "must include the consent of 2 of admin-0, bolt", "Open."]);
@@ -186,8 +187,8 @@ fn proposal_above_the_limit_of_results_hides_no_other() {
     let cluster =
         Cluster::create_files(Parameters { result_bytes: 8 << 10, ..frequent_checkpoints() });
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let bolt = processes.request("admin new bolt --dir bolt");
-    processes.expect(0, &format!("admin add {bolt} --approvals 2 --force {KEY}"));
+    let bolt = processes.request("party new-key bolt --dir bolt");
+    processes.expect(0, &format!("party add {bolt} --approvals 2 --force {KEY}"));
     processes.expect(0, &format!("client rights client-1 --allow r:{} {KEY}", "x".repeat(6_000)));
     processes.expect(0, &format!("policy set honest/ owned {KEY}"));
 
@@ -298,7 +299,7 @@ fn list_of_requests_does_not_chase_a_party_that_keeps_proposing() {
 #[ignore = "slow: CI runs it in a release build"]
 fn restore_warns_when_a_removed_party_returns() {
     let (cluster, processes) = start();
-    processes.expect(0, &format!("admin remove bolt --approvals 1 --force {KEY}"));
+    processes.expect(0, &format!("party remove bolt --keep-replicas --approvals 1 --force {KEY}"));
     processes.expect(0, "snapshot save saved");
     let run = |line: &str| expect_exit(&cluster.layout, 0, line);
     let parties = ["admin-0", "bolt", "cora", "dune"];

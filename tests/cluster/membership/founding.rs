@@ -25,7 +25,7 @@ impl Hosts {
     fn with_parties() -> Hosts {
         let hosts =
             Hosts { root: tempfile::tempdir().expect("a directory"), ports: ports::free(5) };
-        let new = hosts.run("vault", 0, "admin new dune --dir .");
+        let new = hosts.run("vault", 0, "party new-key dune --dir .");
         let admin_key = after(&new, "Fingerprint: ");
         for (id, name) in PARTIES.into_iter().enumerate() {
             let offline = format!("--admin-public-key {admin_key}");
@@ -224,7 +224,7 @@ fn add_and_remove_party(hosts: &Hosts) {
     let added = hosts.client("cora", 0, &format!("{add} --force {keys}"));
     assert!(added.contains("Afterwards, 4 of 5") && added.contains("Executed"), "{added}");
     let is_listed =
-        || ["member list", "admin list"].map(|list| hosts.client("cora", 0, list).contains("fern"));
+        || ["member list", "party list"].map(|list| hosts.client("cora", 0, list).contains("fern"));
     assert_eq!(is_listed(), [true; 2]);
     let removed = hosts.client("cora", 0, &format!("party remove fern {keys}"));
     assert!(removed.contains("Afterwards, 3 of 4") && removed.contains("Executed"), "{removed}");
@@ -236,7 +236,7 @@ fn replace_replica_of_removed_party(hosts: &Hosts) {
     let keys =
         ["cora", "bolt", "echo"].map(|name| format!("--admin-key ../{name}/etc/keys/admin.key"));
     let options = format!("--force {}", keys.join(" "));
-    hosts.client("cora", 0, &format!("admin remove acme --approvals 3 {options}"));
+    hosts.client("cora", 0, &format!("party remove acme --keep-replicas --approvals 3 {options}"));
     let request = request_replica(hosts, 9);
     let replace = format!("member replace 0 {request} {options}");
     let replaced = hosts.client("cora", 0, &replace);
@@ -347,7 +347,7 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     let members = until_found("the next epoch", || {
         Some(hosts.client("cora", 0, "member list")).filter(|list| list.starts_with("epoch 1"))
     });
-    let members = members + &hosts.client("cora", 0, "admin list");
+    let members = members + &hosts.client("cora", 0, "party list");
     assert!(members.matches("echo").count() == 3 && !members.contains("dune"), "{members}");
     assert!(members.contains(&format!("127.0.0.1:{}", hosts.ports[0].0)), "{members}");
     let clients = hosts.client("echo", 0, "client list");

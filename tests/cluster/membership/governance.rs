@@ -25,7 +25,7 @@ fn member_request_is_refused_if_tampered_swapped_or_for_another_cluster() {
     processes.expect(0, "init --dir other");
     let foreign = processes.request(&format!("{new} --dir a --cluster other/config/cluster.toml"));
     refused(4, &foreign, "is for another cluster");
-    refused(4, &processes.request("admin new echo --dir echo"), "is no member request");
+    refused(4, &processes.request("party new-key echo --dir echo"), "is no member request");
 
     let own = processes.request(&format!("{new} --dir b --cluster config/cluster.toml"));
     refused(2, "replica-4.member", "nothing was signed");
@@ -55,7 +55,7 @@ fn administrators_are_rotated_added_replaced_and_removed() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let [own, bolt, cora, dune] = ["admin-0", "bolt", "cora", "dune"]
-        .map(|name| processes.request(&format!("admin new {name} --dir {name}")));
+        .map(|name| processes.request(&format!("party new-key {name} --dir {name}")));
     let admin = |code, line: String| processes.expect(code, &format!("admin {line}"));
     assert!(admin(7, "new bolt --dir bolt".into()).contains("is not overwritten"));
     assert!(admin(1, format!("add {own} {KEY}")).contains("already an administrator"));
@@ -72,7 +72,7 @@ fn administrators_are_rotated_added_replaced_and_removed() {
     admin(0, format!("approvals 1 --force {both}"));
     admin(0, format!("remove bolt dune {first}"));
     let listed = json!([{ "name": "admin-0", "key": own.rsplit(' ').next() }]);
-    assert_eq!(processes.json("admin list"), json!({ "admins": listed, "approvals": 1 }));
+    assert_eq!(processes.json("party list"), json!({ "admins": listed, "approvals": 1 }));
 }
 
 #[test]

@@ -43,21 +43,23 @@ fn administrator_signs_with_a_key_that_only_the_agent_has() {
     };
 
     shell("ssh-keygen -q -N '' -t ed25519 -f token && ssh-keygen -q -N '' -t ecdsa -f other");
-    let new = "admin new admin-0 --ssh-key token.pub";
+    let new = "party new-key admin-0 --ssh-key token.pub";
     assert!(quorate(7, new).contains("cannot talk to the ssh-agent"));
     let agent =
         Command::new("ssh-agent").args(["-D", "-a"]).arg(&socket).stdout(Stdio::null()).spawn();
     let _agent = Agent(agent.expect("ssh-agent is installed"));
     until_found("the agent listens", || std::os::unix::net::UnixStream::connect(&socket).ok());
     assert!(quorate(7, new).contains("does not have the key"));
-    assert!(quorate(7, "admin new admin-0 --ssh-key other.pub").contains("must be ssh-ed25519"));
-    assert!(quorate(7, "admin approvals 1 --admin-key token").contains("pass its .pub file"));
+    assert!(
+        quorate(7, "party new-key admin-0 --ssh-key other.pub").contains("must be ssh-ed25519")
+    );
+    assert!(quorate(7, "party approvals 1 --admin-key token").contains("pass its .pub file"));
     shell("ssh-add -q token && rm token");
 
     let key = fingerprint(quorate(0, new));
     quorate(
         0,
-        &format!("admin rotate admin-0.admin --fingerprint {key} --admin-key keys/admin-0.key"),
+        &format!("party rotate admin-0.admin --fingerprint {key} --admin-key keys/admin-0.key"),
     );
     assert!(quorate(0, "policy set audit/ write-once --admin-key token.pub").contains("Executed"));
     let party =

@@ -19,8 +19,8 @@ admin=(--admin-key keys/admin-0.key)
 # The 64 clients belong to the party admin-0, and only acme can give it money.
 {
     "$quorate" policy set bank/ program --code "$root/target/guests/bank-rust.wasm" "${admin[@]}"
-    read -r request fingerprint < <("$quorate" admin new acme --dir acme -o json | jq -r '"\(.file) \(.fingerprint)"')
-    "$quorate" admin add "$request" --fingerprint "$fingerprint" --approvals 1 --force "${admin[@]}"
+    read -r request fingerprint < <("$quorate" party new-key acme --dir acme -o json | jq -r '"\(.file) \(.fingerprint)"')
+    "$quorate" party add "$request" --fingerprint "$fingerprint" --approvals 1 --force "${admin[@]}"
     "$quorate" client add issuer --dir issuer --allow rw:bank/ --admin-key acme/keys/admin.key
     sleep 1
     "$quorate" call bank/ 'issue admin-0 1000000000' --config issuer/config/issuer.toml

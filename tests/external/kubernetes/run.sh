@@ -156,7 +156,7 @@ migrate() {
 }
 
 # Whether a cluster has objects of a kind: its name, the kind.
-has_objects() { [[ $("$QUORATE" list "/registry/$2/" --config "$(printed "$1" .config)" 2>&1) == *"/registry/$2/default/"* ]]; }
+has_objects() { [[ $("$QUORATE" get "/registry/$2/" --prefix --limit 100 --config "$(printed "$1" .config)" 2>&1) == *"/registry/$2/default/"* ]]; }
 
 default_probe_fails() { ! kubectl get --raw "$1"; }
 

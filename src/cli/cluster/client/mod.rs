@@ -37,7 +37,8 @@ pub enum Command {
     New(keys::New),
     /// Propose to add a client; only the owner that its request names can
     #[command(after_help = "Examples:
-  quorate client add billing billing.request --allow rw:acme/billing/ --max-bytes 1GiB --admin-key keys/admin.key
+  quorate client add billing billing.request --allow rw:acme/billing/ --max-bytes 1GiB \\
+      --admin-key keys/admin.key
   quorate client add trial --dir trial --allow rw: --admin-key keys/admin-0.key")]
     Add {
         #[command(flatten)]

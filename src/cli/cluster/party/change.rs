@@ -1,29 +1,40 @@
 //! Adds, removes and replaces the parties of a running cluster.
 
+use super::admin_key::load_confirmed_key;
 use crate::Failure;
 use crate::cluster::proposing::{Approvals, Proposing};
-use crate::cluster::requests::Fingerprint;
+use crate::cluster::requests::confirm;
 use crate::globals::Globals;
 use clap::{Args, Subcommand};
 use quorate_admin::founding::load_party;
+use quorate_admin::governance::{Arrival, Departure, PublicFile};
 use quorate_config::founding::FoundingError;
 use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
-use quorate_message::describe;
-use std::path::PathBuf;
+use quorate_message::{AdminRequest, PartyRequest, describe};
+use std::path::{Path, PathBuf};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Propose to add a party: its administrator, its replica and its first client
+    /// Propose to add a party
+    ///
+    /// With the file from 'quorate party new', it gets a replica and a first client. With the file
+    /// from 'quorate party new-key', it gets neither, and only takes part in approvals.
     #[command(after_help = "Examples:
-  quorate party add echo.party --admin-key keys/admin.key")]
+  quorate party add echo.party --admin-key keys/admin.key
+  quorate party add echo.admin --admin-key keys/admin.key")]
     Add(Add),
-    /// Propose to remove a party's administrator and replicas, and to revoke all its clients
+    /// Propose to remove a party and its replicas, and to revoke all its clients
     #[command(after_help = "Examples:
-  quorate party remove dune --admin-key keys/admin.key")]
+  quorate party remove dune --admin-key keys/admin.key
+  quorate party remove dune --keep-replicas --admin-key keys/admin.key")]
     Remove {
-        /// Name of the party that leaves
-        name: Name,
+        /// Names of the parties that leave
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<Name>,
+        /// Their replicas stay members
+        #[arg(long)]
+        keep_replicas: bool,
         #[command(flatten)]
         approvals: Approvals,
         #[command(flatten)]
@@ -31,24 +42,41 @@ pub enum Command {
     },
     /// Propose to put a new party in the place of another
     #[command(after_help = "Examples:
-  quorate party replace dune echo.party --admin-key keys/admin.key")]
+  quorate party replace dune echo.party --admin-key keys/admin.key
+  quorate party replace dune echo.admin --keep-replicas --admin-key keys/admin.key")]
     Replace {
         /// Name of the party that leaves
         name: Name,
+        /// Its replicas stay members
+        #[arg(long)]
+        keep_replicas: bool,
         #[command(flatten)]
         new: Add,
+    },
+    /// Propose how many parties must approve a proposal
+    #[command(after_help = "Examples:
+  quorate party approvals 4 --admin-key keys/admin.key")]
+    Approvals {
+        /// Fewer than a quorum, or all parties, requires --force
+        #[arg(value_name = "N")]
+        count: u16,
+        #[command(flatten)]
+        proposing: Proposing,
     },
 }
 
 #[derive(Args)]
 pub struct Add {
-    /// The new party's file, from 'quorate party new'
-    file: PathBuf,
-    /// ID of its replica [default: one above the highest in use]
+    /// The new parties' files; at most one of them may bring a replica
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// ID of the new replica [default: one above the highest in use]
     #[arg(long, value_name = "N")]
     replica: Option<u16>,
-    #[command(flatten)]
-    fingerprint: Fingerprint,
+    /// A file's fingerprint, as its author told you; once for each FILE. Without it, the command
+    /// asks
+    #[arg(long)]
+    fingerprint: Vec<String>,
     #[command(flatten)]
     approvals: Approvals,
     #[command(flatten)]
@@ -58,28 +86,63 @@ pub struct Add {
 impl Command {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         match self {
-            Command::Add(new) => new.run(globals, None),
-            Command::Remove { name, approvals, proposing } => {
-                proposing.run(globals, |planner| planner.remove_party(&name, approvals.count))
+            Command::Add(new) => new.run(globals, &Departure::default()),
+            Command::Remove { names, keep_replicas, approvals, proposing } => {
+                let departure = Departure { parties: names, keeps_replicas: keep_replicas };
+                proposing.run(globals, |planner| {
+                    planner.change_parties(&departure, Arrival::default(), approvals.count)
+                })
             }
-            Command::Replace { name, new } => new.run(globals, Some(&name)),
+            Command::Replace { name, keep_replicas, new } => {
+                new.run(globals, &Departure { parties: vec![name], keeps_replicas: keep_replicas })
+            }
+            Command::Approvals { count, proposing } => proposing.run(globals, |planner| {
+                planner.change_parties(&Departure::default(), Arrival::default(), Some(count))
+            }),
         }
     }
 }
 
 impl Add {
-    fn run(self, globals: &Globals, old: Option<&Name>) -> Result<(), Failure> {
-        let file = load_party(&self.file)?;
-        let name = file.founder().name();
-        let party = file.to_request().ok_or_else(|| FoundingError::Unsigned(name.clone()))?;
-        let fingerprint = party.fingerprint();
-        let rights = describe::rights(&party.rights);
-        let address = party.address.escape_ascii();
-        let shown =
-            format!("party {name} at {address}; its client {rights}; fingerprint {fingerprint}");
-        self.fingerprint.confirm(&shown, fingerprint)?;
-        let replica = self.replica.map(ReplicaId);
+    fn run(self, globals: &Globals, departure: &Departure) -> Result<(), Failure> {
+        let arrival = self.load_arrival(globals)?;
         let approvals = self.approvals.count;
-        self.proposing.run(globals, |planner| planner.add_party(party, replica, old, approvals))
+        self.proposing.run(globals, |planner| planner.change_parties(departure, arrival, approvals))
     }
+
+    fn load_arrival(&self, globals: &Globals) -> Result<Arrival, Failure> {
+        let mut arrival = Arrival { replica: self.replica.map(ReplicaId), ..Arrival::default() };
+        let mut fingerprints = self.fingerprint.iter().map(String::as_str);
+        for file in &self.files {
+            let fingerprint = fingerprints.next();
+            if AdminRequest::is_kind_of(file) {
+                arrival.without_replica.push(load_confirmed_key(globals, file, fingerprint)?);
+            } else if arrival.with_replica.is_none() {
+                arrival.with_replica = Some(load_confirmed_party(file, fingerprint)?);
+            } else {
+                return Err(Failure::usage(
+                    "only one party with a replica can join at a time: propose them one by one",
+                ));
+            }
+        }
+        if arrival.replica.is_some() && arrival.with_replica.is_none() {
+            return Err(Failure::usage(
+                "no file brings a replica: omit --replica, or pass a file from 'quorate party new'",
+            ));
+        }
+        Ok(arrival)
+    }
+}
+
+fn load_confirmed_party(path: &Path, given: Option<&str>) -> Result<PartyRequest, Failure> {
+    let file = load_party(path)?;
+    let name = file.founder().name();
+    let party = file.to_request().ok_or_else(|| FoundingError::Unsigned(name.clone()))?;
+    let fingerprint = party.fingerprint();
+    let rights = describe::rights(&party.rights);
+    let address = party.address.escape_ascii();
+    let shown =
+        format!("party {name} at {address}; its client {rights}; fingerprint {fingerprint}");
+    confirm(&shown, fingerprint, "fingerprint", given)?;
+    Ok(party)
 }

@@ -86,7 +86,7 @@ impl fmt::Display for JoinedParty {
             "the whole id and the addresses with every other party, over a channel that you trust"
         } else {
             write!(out, "The cluster as it was founded. ")?;
-            writeln!(out, "'member list', 'admin list' and 'client list' show later changes.\n")?;
+            writeln!(out, "'member list', 'party list' and 'client list' show later changes.\n")?;
             "both ids with 'quorate config check cluster.toml' at every other party"
         };
         writeln!(out, "{terms}")?;

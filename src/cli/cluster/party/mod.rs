@@ -1,8 +1,10 @@
 //! `quorate party`: founds a cluster together with other organisations, and changes its parties.
 
+mod admin_key;
 pub mod assemble;
 mod change;
 mod join;
+mod list;
 mod new;
 
 use crate::Failure;
@@ -10,28 +12,34 @@ use crate::globals::Globals;
 use clap::Subcommand;
 use quorate_state::RawService;
 
-/// Found a cluster with other organisations, or change its parties
+/// Found a cluster, or change its parties and their admin keys
 ///
 /// To found a cluster, each party runs 'new', anyone runs 'assemble', and each party runs 'join'.
 /// No private key leaves its host.
 #[derive(Subcommand)]
 pub enum Command {
+    List(list::List),
     New(new::New),
+    NewKey(admin_key::NewKey),
     Sign(new::Sign),
     Assemble(assemble::Assemble),
     Join(join::Join),
     #[command(flatten)]
     Change(change::Command),
+    Rotate(admin_key::Rotate),
 }
 
 impl Command {
     pub fn run(self, globals: &Globals, service: &dyn RawService) -> Result<(), Failure> {
         match self {
+            Command::List(command) => command.run(globals),
             Command::New(command) => command.run(globals),
+            Command::NewKey(command) => command.run(globals),
             Command::Sign(command) => command.run(globals),
             Command::Assemble(command) => command.run(globals),
             Command::Join(command) => command.run(globals, service),
             Command::Change(command) => command.run(globals),
+            Command::Rotate(command) => command.run(globals),
         }
     }
 }

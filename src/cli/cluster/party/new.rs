@@ -36,8 +36,8 @@ pub struct New {
     dir: PathBuf,
     #[command(flatten)]
     rights: RightsArgs,
-    /// Use an admin key of another machine or in ssh-agent: the fingerprint that 'quorate admin
-    /// new' printed
+    /// Use an admin key of another machine or in ssh-agent: the fingerprint that 'quorate party
+    /// new-key' printed
     #[arg(long, value_name = "KEY")]
     admin_public_key: Option<PublicKey>,
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Start a cluster on this machine, and watch it survive a liar and a crash
+/// Watch a local cluster survive a liar and a crash
 ///
 /// Starts the replicas, an etcd gateway and the console, on free ports. Shows a write, a lying
 /// replica that is outvoted, a killed primary that is replaced, and a record that no party can

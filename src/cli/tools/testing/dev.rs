@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Start an empty cluster for your tests, and print its addresses as JSON
+/// Start an empty cluster for your tests, described as JSON
 ///
 /// The cluster belongs to the parties acme, bolt, cora and dune, each with a replica, a client and
 /// an admin key. Starts the replicas, an etcd gateway and the console, on free ports. Prints one

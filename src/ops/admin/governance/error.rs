@@ -89,11 +89,11 @@ pub enum RefusedError {
     Code(#[from] CodeError),
     #[error("{}", .0.outcome())]
     NotExecuted(Box<ProposalReport>),
-    #[error("{0} is no administrator's key: 'quorate admin list' shows the current administrators")]
+    #[error("{0} is no administrator's key: 'quorate party list' shows the current administrators")]
     UnknownKey(PathBuf),
     #[error("no client has the name {0}: see 'quorate client list'")]
     UnknownClient(Name),
-    #[error("{0} is already an administrator: it can replace its key with 'quorate admin rotate'")]
+    #[error("{0} is already an administrator: it can replace its key with 'quorate party rotate'")]
     AdminExists(Name),
     #[error("the request names {0} as the owner, so only {0} can propose it, with its --admin-key")]
     OtherOwner(Name),
@@ -159,7 +159,7 @@ pub enum RefusedError {
 /// The arguments of a change are invalid, or do not fit the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ArgumentError {
-    #[error("--proposer is no administrator: see 'quorate admin list'")]
+    #[error("--proposer is no administrator: see 'quorate party list'")]
     UnknownProposer,
     #[error("{0} needs an owner: name its party with --owner")]
     NoOwner(Name),
@@ -187,7 +187,7 @@ pub enum ArgumentError {
          keys, or pass a shorter --value"
     )]
     AmendmentsTooLarge(usize),
-    #[error("{0} is no party: see 'quorate admin list'")]
+    #[error("{0} is no party: see 'quorate party list'")]
     UnknownParty(Name),
     #[error("the client already has these rights and limits")]
     SameRights,

@@ -39,6 +39,12 @@ pub trait PublicFile: Wire {
     /// The signatures that must be valid. None if the value is malformed.
     fn signatures(&self, cluster: &ClusterId) -> Option<Vec<Check>>;
 
+    /// Whether the file's first line names this kind, in any version.
+    fn is_kind_of(path: &Path) -> bool {
+        regular::read(path, MAX_FILE_BYTES)
+            .is_ok_and(|bytes| Self::FORMAT.strip_header(&bytes) != Ok(None))
+    }
+
     /// Loads the file, and verifies its signatures.
     fn load(path: &Path, cluster: &ClusterId) -> Result<Self, PublicFileError> {
         let bytes = regular::read(path, MAX_FILE_BYTES)
@@ -88,7 +94,7 @@ impl PublicFile for ReplicaRequest {
 
 impl PublicFile for AdminRequest {
     const FORMAT: Format = Format::AdminRequest;
-    const WRITER: &str = "'quorate admin new'";
+    const WRITER: &str = "'quorate party new-key'";
 
     fn signatures(&self, _: &ClusterId) -> Option<Vec<Check>> {
         Some(self.checks())

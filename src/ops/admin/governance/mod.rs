@@ -29,6 +29,7 @@ pub use carrier::Carrier;
 pub use consequences::{Consequences, Powers};
 pub use error::{ArgumentError, GovernanceError, RefusedError};
 pub use exchange::{PublicFile, PublicFileError};
+pub use parties::{Arrival, Departure};
 pub use planner::Planner;
 pub use programs::{CodeError, ModuleFile, ModuleFileError};
 pub use proposer::Proposer;

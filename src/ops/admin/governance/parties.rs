@@ -2,34 +2,69 @@
 //! clients.
 
 use super::planner::Planned;
-use super::{GovernanceError, Planner};
+use super::{ArgumentError, GovernanceError, Planner, RefusedError};
 use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
-use quorate_message::{Change, CommandRefusal, PartyRequest, ReplicaRef};
+use quorate_message::{AdminRequest, Change, CommandRefusal, PartyRequest, ReplicaRef};
+use quorate_state::Owner;
+
+/// The parties that leave with a proposal.
+#[derive(Default)]
+pub struct Departure {
+    pub parties: Vec<Name>,
+    pub keeps_replicas: bool,
+}
+
+/// The parties that join with a proposal.
+#[derive(Default)]
+pub struct Arrival {
+    pub with_replica: Option<PartyRequest>,
+    /// The ID of that party's replica. By default, it is one above the highest in use.
+    pub replica: Option<ReplicaId>,
+    pub without_replica: Vec<AdminRequest>,
+}
 
 impl Planner<'_> {
-    /// Adds a party. By default, its replica's ID is one above the highest in use.
-    pub fn add_party(
+    /// Removes some parties and adds others. A new replica takes the place of one that leaves.
+    pub fn change_parties(
         &self,
-        party: PartyRequest,
-        replica: Option<ReplicaId>,
-        replaces: Option<&Name>,
+        departure: &Departure,
+        arrival: Arrival,
         approvals: Option<u16>,
     ) -> Planned {
-        let departure = replaces.map(|old| self.plan_departure(old)).transpose()?;
-        let (mut changes, members) = departure.unwrap_or_default();
+        self.require_valid_names(departure, &arrival)?;
+        let members = self.leaving_members(departure)?;
+        let mut changes = self.cancel_successors(departure, &members)?;
+        changes.extend(departure.parties.iter().cloned().map(Change::RemoveAdmin));
+
         let mut members = members.into_iter();
-        let replaces = members.next();
+        let new_party = arrival.with_replica.map(|party| Change::AddParty {
+            party: Box::new(party),
+            replica: arrival.replica.unwrap_or_else(|| self.unused_id()),
+            replaces: members.next(),
+        });
         changes.extend(members.map(Change::Remove));
-        let replica = replica.unwrap_or_else(|| self.unused_id());
-        changes.push(Change::AddParty { party: Box::new(party), replica, replaces });
-        Ok(self.with_approvals(changes, approvals))
+        changes.extend(new_party);
+        changes.extend(arrival.without_replica.into_iter().map(Change::SetAdmin));
+
+        let changes = self.with_approvals(changes, approvals);
+        if changes.is_empty() { Err(ArgumentError::SameApprovals.into()) } else { Ok(changes) }
     }
 
-    pub fn remove_party(&self, party: &Name, approvals: Option<u16>) -> Planned {
-        let (mut changes, members) = self.plan_departure(party)?;
-        changes.extend(members.into_iter().map(Change::Remove));
-        Ok(self.with_approvals(changes, approvals))
+    fn require_valid_names(
+        &self,
+        departure: &Departure,
+        arrival: &Arrival,
+    ) -> Result<(), GovernanceError> {
+        let listed = &self.overview.admins.names;
+        if !departure.parties.iter().all(|name| listed.contains(name)) {
+            return Err(CommandRefusal::NotAnAdmin.into());
+        }
+        let stays = |name| listed.contains(name) && !departure.parties.contains(name);
+        match arrival.without_replica.iter().find(|request| stays(&request.name)) {
+            Some(request) => Err(RefusedError::AdminExists(request.name.clone()).into()),
+            None => Ok(()),
+        }
     }
 
     fn unused_id(&self) -> ReplicaId {
@@ -39,27 +74,30 @@ impl Planner<'_> {
         ReplicaId(used.map(|id| id.0.saturating_add(1)).fold(founders, u16::max))
     }
 
-    /// The changes with which a party leaves, except those of its members; and those members.
-    fn plan_departure(
-        &self,
-        party: &Name,
-    ) -> Result<(Vec<Change>, Vec<ReplicaRef>), GovernanceError> {
-        if !self.overview.admins.names.contains(party) {
-            return Err(CommandRefusal::NotAnAdmin.into());
+    fn leaving_members(&self, departure: &Departure) -> Result<Vec<ReplicaRef>, GovernanceError> {
+        if departure.keeps_replicas {
+            return Ok(Vec::new());
         }
-        let owned = self.overview.next.iter().filter(|next| next.owner.party() == Some(party));
-        let members =
-            owned.map(|next| self.replica(next.member.id)).collect::<Result<Vec<_>, _>>()?;
-        // The party's own admissions end with it. Another party's successor would join in addition.
+        let owned = self.overview.next.iter().filter(|next| departure.includes(&next.owner));
+        owned.map(|next| Ok(self.replica(next.member.id)?)).collect()
+    }
+
+    /// A party's own admissions end with it. But a learner that another party has admitted in the
+    /// place of a leaving member would join in addition, so it must be removed.
+    fn cancel_successors(&self, departure: &Departure, members: &[ReplicaRef]) -> Planned {
         let mut changes = Vec::new();
-        for learner in
-            self.overview.learners.iter().filter(|learner| learner.owner.party() != Some(party))
-        {
-            if members.iter().any(|member| learner.replaces == Some(member.id)) {
+        for learner in &self.overview.learners {
+            let is_successor = members.iter().any(|member| learner.replaces == Some(member.id));
+            if is_successor && !departure.includes(&learner.owner) {
                 changes.push(Change::Remove(self.replica(learner.id)?));
             }
         }
-        changes.push(Change::RemoveAdmin(party.clone()));
-        Ok((changes, members))
+        Ok(changes)
+    }
+}
+
+impl Departure {
+    fn includes(&self, owner: &Owner) -> bool {
+        owner.party().is_some_and(|party| self.parties.contains(party))
     }
 }

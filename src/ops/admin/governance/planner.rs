@@ -74,30 +74,6 @@ impl Planner<'_> {
         Ok(changes)
     }
 
-    pub fn change_admins(
-        &self,
-        removed: &[Name],
-        added: Vec<AdminRequest>,
-        approvals: Option<u16>,
-    ) -> Planned {
-        let listed = &self.overview.admins.names;
-        if !removed.iter().all(|name| listed.contains(name)) {
-            return Err(CommandRefusal::NotAnAdmin.into());
-        }
-        let stays = |name| listed.contains(name) && !removed.contains(name);
-        if let Some(request) = added.iter().find(|request| stays(&request.name)) {
-            return Err(RefusedError::AdminExists(request.name.clone()).into());
-        }
-        let changes = removed
-            .iter()
-            .cloned()
-            .map(Change::RemoveAdmin)
-            .chain(added.into_iter().map(Change::SetAdmin))
-            .collect();
-        let changes = self.with_approvals(changes, approvals);
-        if changes.is_empty() { Err(ArgumentError::SameApprovals.into()) } else { Ok(changes) }
-    }
-
     /// Replaces the proposer's own admin key.
     pub fn rotate_admin(&self, request: AdminRequest) -> Planned {
         self.require_proposer(&request.name)?;

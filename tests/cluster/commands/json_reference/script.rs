@@ -58,7 +58,8 @@ pub fn run(script: &str, commands: &[String]) -> Section {
                     for object in &objects {
                         shape.add(object);
                     }
-                    let name = commands.iter().find(|name| command.starts_with(*name));
+                    let words = format!("{command} ");
+                    let name = commands.iter().find(|name| words.starts_with(&format!("{name} ")));
                     names.extend(name.filter(|name| !names.contains(*name)).cloned());
                 }
             }
