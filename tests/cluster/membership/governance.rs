@@ -56,8 +56,8 @@ fn administrators_are_rotated_added_replaced_and_removed() {
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let [own, bolt, cora, dune] = ["admin-0", "bolt", "cora", "dune"]
         .map(|name| processes.request(&format!("party new-key {name} --dir {name}")));
-    let admin = |code, line: String| processes.expect(code, &format!("admin {line}"));
-    assert!(admin(7, "new bolt --dir bolt".into()).contains("is not overwritten"));
+    let admin = |code, line: String| processes.expect(code, &format!("party {line}"));
+    assert!(admin(7, "new-key bolt --dir bolt".into()).contains("is not overwritten"));
     assert!(admin(1, format!("add {own} {KEY}")).contains("already an administrator"));
     assert!(admin(1, format!("rotate {bolt} {KEY}")).contains("only bolt can propose"));
     assert!(admin(0, format!("rotate {own} {KEY}")).contains("replaces its current key"));
@@ -65,7 +65,12 @@ fn administrators_are_rotated_added_replaced_and_removed() {
 
     let first = "--admin-key admin-0/keys/admin.key";
     let both = format!("{first} --admin-key bolt/keys/admin.key");
+    assert!(admin(2, format!("add {bolt} {bolt} {first}")).contains("bolt is named twice"));
+    let surplus = format!("add {bolt} --fingerprint other {first}");
+    assert!(admin(2, surplus).contains("more fingerprints than files"));
     assert!(admin(0, format!("add {bolt} {cora} {first}")).contains("Afterwards, 2 of 3"));
+    assert!(admin(1, format!("replace cora {cora} {both}")).contains("never reused"));
+    assert!(admin(2, format!("remove cora cora {both}")).contains("cora is named twice"));
     assert!(admin(0, format!("replace cora {dune} {both}")).contains("Afterwards, 2 of 3"));
     assert!(admin(2, format!("approvals 2 {both}")).contains("already needs"));
     assert!(admin(1, format!("approvals 1 {both}")).contains("could take over"));

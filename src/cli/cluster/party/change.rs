@@ -24,7 +24,7 @@ pub enum Command {
   quorate party add echo.party --admin-key keys/admin.key
   quorate party add echo.admin --admin-key keys/admin.key")]
     Add(Add),
-    /// Propose to remove a party and its replicas, and to revoke all its clients
+    /// Propose to remove a party, with or without its replicas, and to revoke all its clients
     #[command(after_help = "Examples:
   quorate party remove dune --admin-key keys/admin.key
   quorate party remove dune --keep-replicas --admin-key keys/admin.key")]
@@ -73,8 +73,8 @@ pub struct Add {
     /// ID of the new replica [default: one above the highest in use]
     #[arg(long, value_name = "N")]
     replica: Option<u16>,
-    /// A file's fingerprint, as its author told you; once for each FILE. Without it, the command
-    /// asks
+    /// A file's fingerprint, as its author told you; once for each FILE, in the same order.
+    /// Without it, the command asks
     #[arg(long)]
     fingerprint: Vec<String>,
     #[command(flatten)]
@@ -111,6 +111,11 @@ impl Add {
     }
 
     fn load_arrival(&self, globals: &Globals) -> Result<Arrival, Failure> {
+        if self.fingerprint.len() > self.files.len() {
+            return Err(Failure::usage(
+                "there are more fingerprints than files: pass one --fingerprint for each file",
+            ));
+        }
         let mut arrival = Arrival { replica: self.replica.map(ReplicaId), ..Arrival::default() };
         let mut fingerprints = self.fingerprint.iter().map(String::as_str);
         for file in &self.files {

@@ -93,7 +93,10 @@ pub enum RefusedError {
     UnknownKey(PathBuf),
     #[error("no client has the name {0}: see 'quorate client list'")]
     UnknownClient(Name),
-    #[error("{0} is already an administrator: it can replace its key with 'quorate party rotate'")]
+    #[error(
+        "{0} is already an administrator, and names are never reused: choose another one, or let it \
+         replace its key with 'quorate party rotate'"
+    )]
     AdminExists(Name),
     #[error("the request names {0} as the owner, so only {0} can propose it, with its --admin-key")]
     OtherOwner(Name),
@@ -173,6 +176,8 @@ pub enum ArgumentError {
     SameParameters,
     #[error("the cluster already needs this many approvals")]
     SameApprovals,
+    #[error("{0} is named twice: pass each party only once")]
+    RepeatedParty(Name),
     #[error(
         "a proposal has at most {MAX_CHANGES} changes, that of --approvals included: make several"
     )]

@@ -7,6 +7,7 @@ use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
 use quorate_message::{AdminRequest, Change, CommandRefusal, PartyRequest, ReplicaRef};
 use quorate_state::Owner;
+use std::collections::BTreeSet;
 
 /// The parties that leave with a proposal.
 #[derive(Default)]
@@ -60,9 +61,15 @@ impl Planner<'_> {
         if !departure.parties.iter().all(|name| listed.contains(name)) {
             return Err(CommandRefusal::NotAnAdmin.into());
         }
-        let stays = |name| listed.contains(name) && !departure.parties.contains(name);
-        match arrival.without_replica.iter().find(|request| stays(&request.name)) {
-            Some(request) => Err(RefusedError::AdminExists(request.name.clone()).into()),
+        let with_replica = arrival.with_replica.iter().map(|party| &party.name);
+        let without_replica = arrival.without_replica.iter().map(|request| &request.name);
+        let arriving = Vec::from_iter(with_replica.chain(without_replica));
+        if let Some(&name) = arriving.iter().find(|name| listed.contains(name)) {
+            return Err(RefusedError::AdminExists(name.clone()).into());
+        }
+        let mut seen = BTreeSet::new();
+        match departure.parties.iter().chain(arriving).find(|&name| !seen.insert(name)) {
+            Some(name) => Err(ArgumentError::RepeatedParty(name.clone()).into()),
             None => Ok(()),
         }
     }
