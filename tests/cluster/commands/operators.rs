@@ -257,10 +257,7 @@ fn json_output_is_one_object_for_file_errors() {
         json(&["receipt", "verify", "nothing", "--question=operation", "--config", "nothing"]),
         local
     );
-    assert_eq!(
-        json(&["evidence", "verify", "nothing", "--question=operation", "--config", "nothing"]),
-        local
-    );
+    assert_eq!(json(&["evidence", "verify", "nothing", "--config", "nothing"]), local);
     assert_eq!(json(&["bench", "--dir", "nothing"]), local);
     assert_eq!(json(&["config", "check", "nothing"]), (None, Some(7)));
     let usage = (Some("usage".to_owned()), Some(2));
