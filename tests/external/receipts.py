@@ -657,7 +657,7 @@ def check_forged_cluster_file(cluster, genuine):
     judge("no id", USAGE, forged, forged_file, "")
     judge("short id", USAGE, genuine, cluster.first_file, trusted[:-2])
     judge("other id", NOT_PROVEN, genuine, cluster.first_file, f"--cluster-id {'0' * 64}")
-    for setting in ["protocol_version = 2", "protocol_version = 5", ""]:
+    for setting in ["protocol_version = 5", ""]:
         judge("unknown version", UNUSABLE, genuine, cluster.first_file.replace("protocol_version = 4", setting), trusted)
     judge("version 4.0", UNUSABLE, genuine, cluster.first_file.replace("protocol_version = 4", "protocol_version = 4.0"), trusted)
     renamed = cluster.first_file.replace('name = "bolt"\naddress', 'name = "bank"\naddress')

@@ -4,7 +4,7 @@ use super::parameter_table::ParameterTable;
 use super::parse::{ConfigKind, parse};
 use super::{AccessGrant, ConfigError, read, template, wrong};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey};
-use quorate_core::format::{self, Format, VersionError};
+use quorate_core::format::{Format, VersionError};
 use quorate_core::hex::unhex;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Seq};
@@ -251,7 +251,8 @@ impl ClusterFile {
 /// they may differ between versions.
 ///
 /// The file names the version with which the cluster was founded. The cluster may have switched to
-/// a later one since (EP-15), so this binary need not serve that version, but it must know it.
+/// a later one since (EP-15), so this binary need not support that version. But no cluster can
+/// switch to a lower one.
 fn require_version(path: &Path, text: &str) -> Result<(), ConfigError> {
     // The parser explains why a text is no cluster file, or why its version is no number.
     let Ok(table) = toml::from_str::<toml::Table>(text) else { return Ok(()) };
@@ -263,7 +264,7 @@ fn require_version(path: &Path, text: &str) -> Result<(), ConfigError> {
         .and_then(|parameters| parameters.get("protocol_version"))
         .ok_or_else(|| wrong(path, "[parameters] must contain protocol_version".into()))?;
     match parse_version(declared) {
-        Some(found) if !(format::VERSION..=version::LATEST).contains(&found) => {
+        Some(found) if found > version::LATEST => {
             let error = VersionError { format: Format::Cluster, found };
             Err(ConfigError::Version { path: path.to_owned(), error })
         }
