@@ -49,9 +49,7 @@ build() {
 create_cluster() {
     # Quorate refuses private keys that other users could read or replace, and git does not keep a directory's mode.
     chmod 700 keys
-    local parties
-    parties=$(IFS=,; echo "${PARTIES[*]}")
-    local arguments=(init --dir . --name "$NAME" --parties "$parties" --base-port "${QUORATE_PORT:-7100}")
+    local arguments=(init --dir . --name "$NAME" --base-port "${QUORATE_PORT:-7100}")
     echo "+ quorate ${arguments[*]}"
     "$quorate" "${arguments[@]}" >/dev/null ||
         fail "no cluster was created. If a file in keys/ or config/ is in the way, move it elsewhere"
@@ -283,6 +281,7 @@ reset() {
         rm -rf "data/replica-$id"{,.log,.pid} "config/"{"replica-$id","client-$party"}.toml{,.*.partial}
         rm -f "keys/"{{"replica-$id","client-$party"}{,-tls},"admin-$party"}.key{,.*.partial}
     done
+    rm -f config/client-0.toml{,.*.partial} keys/client-0{,-tls}.key{,.*.partial}
     rmdir data 2>/dev/null || true
     # This comes last, so that an interrupted reset can be repeated.
     rm -f config/cluster.{lock,toml.*,toml}

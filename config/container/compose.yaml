@@ -48,7 +48,7 @@ services:
       QUORATE_CONFIG: config/client-0.toml
   console:
     <<: *service
-    command: console --config config/client-1.toml --listen 127.0.0.1:${QUORATE_CONSOLE_PORT:-7300}
+    command: console --config config/client-0.toml --listen 127.0.0.1:${QUORATE_CONSOLE_PORT:-7300}
 
 volumes:
   trial:

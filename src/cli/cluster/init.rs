@@ -16,12 +16,17 @@ use std::slice;
 
 /// Create a trial cluster on this machine
 ///
-/// Writes the configuration and private keys of all replicas and clients, and never overwrites a
-/// file. This machine then has every key: for production, see 'quorate party --help'.
+/// The cluster belongs to the parties acme, bolt, cora and dune. Each has a replica, an admin key
+/// such as keys/admin-acme.key, and a client such as config/client-acme.toml, which may write only
+/// under the party's name. The client in config/client-0.toml has all rights, and belongs to no
+/// party.
+///
+/// The command never overwrites a file. Because this machine gets every private key, use 'quorate
+/// party' for production.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate init --dir demo
-  quorate init --dir demo --parties acme,bolt,cora,dune
+  quorate init --dir demo --parties north,east,south,west
   quorate init --dir demo --replicas 7 --clients 20 --name payments
   quorate init --dir demo --host 10.0.0.5 --base-port 9000")]
 pub struct Init {
@@ -32,8 +37,7 @@ pub struct Init {
     name: String,
     #[command(flatten)]
     trial: Trial,
-    /// Found the cluster from these parties. Each gets a replica, an admin key, and a client that
-    /// may write only under the party's name
+    /// Other names for the parties, one for each replica
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', conflicts_with = "replicas")]
     parties: Vec<Name>,
     /// Succeed without a change if the directory already has a trial cluster, e.g. in a container
@@ -71,9 +75,10 @@ pub struct Trial {
     #[arg(long, value_name = "N", default_value_t = 4,
           value_parser = clap::value_parser!(u16).range(4..=100))]
     replicas: u16,
-    /// Number of clients with all rights [default: 2, or none in a cluster of parties]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=100_000))]
-    clients: Option<u32>,
+    /// Number of clients with all rights
+    #[arg(long, value_name = "N", default_value_t = 1,
+          value_parser = clap::value_parser!(u32).range(0..=100_000))]
+    clients: u32,
     /// Host name or address of all replicas
     #[arg(long, default_value = "127.0.0.1")]
     host: String,
@@ -96,11 +101,12 @@ impl Init {
             let text = format!("Kept cluster {} in {}.\n", cluster.short(), self.new.dir.display());
             return globals.output().print(&text, &CreatedTrial { cluster });
         }
-        let mut options = self.trial.options(&self.new, &self.name);
-        if !self.parties.is_empty() {
-            options.clients = self.trial.clients.unwrap_or(0);
-            options = options.with_parties(&self.parties).map_err(SetupError::Founding)?;
-        }
+        let options = self.trial.options(&self.new, &self.name);
+        let options = match self.parties.as_slice() {
+            [] => options.with_trial_parties(),
+            names => options.with_parties(names),
+        };
+        let options = options.map_err(SetupError::Founding)?;
         let layout = quorate_config::init(&options).map_err(SetupError::Init)?;
         let text = describe_trial(&options, &layout, first_request);
         globals.output().print(&text, &CreatedTrial { cluster: layout.id.0 })
@@ -120,7 +126,7 @@ impl Trial {
             directory: new.dir.clone(),
             name: name.into(),
             replicas: self.replicas,
-            clients: self.clients.unwrap_or(InitOptions::default().clients),
+            clients: self.clients,
             host: self.host.clone(),
             ports: Ports::From(self.base_port),
             parameters: Parameters::default().with(&new.set),

@@ -7,25 +7,7 @@
 //! together. With hundreds of writers, that is at least three times as fast as a client for each.
 //!
 //! ```no_run
-//! use quorate_client::{Action, ClientBuilder, Compare, KeyValueClient};
-//!
-//! #[tokio::main]
-//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     // `quorate demo` starts a local cluster, and writes this file.
-//!     let builder = ClientBuilder::from_file("quorate-demo/config/client-0.toml")?;
-//!     let client = KeyValueClient::new(builder.connect().await?);
-//!
-//!     client.put("greeting", "hello").await?;
-//!     let item = client.get("greeting").await?.found;
-//!     assert_eq!(item.map(|item| item.value), Some("hello".into()));
-//!
-//!     let unchanged = Compare::value("greeting", "hello");
-//!     let result = client.txn().when(unchanged).then(Action::delete("greeting")).commit().await?;
-//!     assert!(result.has_matched);
-//!
-//!     client.close().await;
-//!     Ok(())
-//! }
+#![doc = include_str!("examples/greeting.rs")]
 //! ```
 //!
 //! `examples/job_queue.rs` is a complete application.

@@ -18,6 +18,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The parties of a trial cluster with `n` replicas are the first `n` of these.
+pub const TRIAL_PARTIES: [&str; 10] =
+    ["acme", "bolt", "cora", "dune", "echo", "fern", "gale", "halo", "iris", "jade"];
+
 /// Options for a new cluster.
 #[derive(Clone, Debug)]
 pub struct InitOptions {
@@ -330,6 +334,14 @@ impl InitOptions {
         Ok(InitOptions { replicas: count, admins: count, parties, ..self })
     }
 
+    /// Gives the replicas to the [`TRIAL_PARTIES`]. Replicas beyond those belong to no party.
+    pub fn with_trial_parties(self) -> Result<InitOptions, FoundingError> {
+        let replicas = self.replicas;
+        let names = TRIAL_PARTIES.iter().take(replicas.into());
+        let names: Vec<Name> = names.map(|name| name.parse().expect("a valid name")).collect();
+        Ok(InitOptions { replicas, ..self.with_parties(&names)? })
+    }
+
     /// What the files of each party are named after.
     fn party_labels(&self) -> impl Iterator<Item = String> {
         self.parties.iter().map(|(name, _)| name.to_string())
@@ -341,7 +353,7 @@ impl InitOptions {
             let majority = if secrets.is_empty() { 0 } else { self.admins / 2 + 1 };
             return Admins::numbered(keys, majority);
         }
-        let quorum = Committee::new(self.replicas).map_or(0, Committee::quorum);
+        let quorum = Committee::new(self.admins).map_or(0, Committee::quorum);
         let needed = u16::try_from(quorum).expect("a quorum is no larger than the committee");
         Admins { keys, names: self.parties.iter().map(|(name, _)| name.clone()).collect(), needed }
     }

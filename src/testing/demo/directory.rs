@@ -5,7 +5,7 @@
 
 use crate::{DemoError, DemoOptions, Purpose};
 use quorate_config::paths::{CONFIG, KEYS};
-use quorate_config::{AccessGrant, ClusterFile, InitOptions, Layout, Ports, ports};
+use quorate_config::{AccessGrant, ClusterFile, InitOptions, Layout, Ports, TRIAL_PARTIES, ports};
 use quorate_core::name::Name;
 use quorate_core::types::Span;
 use quorate_message::Parameters;
@@ -31,14 +31,11 @@ const MAX_SUFFIX: u32 = 32;
 
 const LOCK_FILE: &str = "demo.lock";
 
-/// A cluster of `n` replicas has the first `n` of these parties.
-const PARTY_NAMES: [&str; 10] =
-    ["acme", "bolt", "cora", "dune", "echo", "fern", "gale", "halo", "iris", "jade"];
-
 /// Who uses the cluster.
 #[derive(Clone, Copy)]
 pub(crate) enum DemoClient {
-    /// The user's commands and the default gateway, which have all rights.
+    /// The user's commands and the default gateway, which have all rights. This is acme in the
+    /// demo, and `client-0` in tests.
     User,
     /// The own client of the party with this number.
     Party(usize),
@@ -56,6 +53,7 @@ pub(crate) struct DemoDirectory {
     pub(crate) console_client: PathBuf,
     pub(crate) file: ClusterFile,
     pub(crate) network: Arc<Network>,
+    purpose: Purpose,
     _temporary: Option<TempDir>,
     _lock: File,
 }
@@ -84,19 +82,18 @@ impl DemoDirectory {
             let name = directory.file_name().unwrap_or_default().to_string_lossy();
             write(&directory.join(TEMPORARY_MARK), &name)?;
         }
-        let names = PARTY_NAMES.iter().take(replicas.into());
-        let names = Vec::from_iter(names.map(|name| name.parse().expect("a valid name")));
         let options = InitOptions {
             directory,
-            ports: Ports::Given(ports::free(names.len())),
+            replicas,
+            clients: 1,
+            ports: Ports::Given(ports::free(replicas.into())),
             parameters: parameters(),
             ..InitOptions::default()
         };
-        let mut options = options.with_parties(&names)?;
+        let mut options = options.with_trial_parties()?;
         match purpose {
             // The user plays the first party, and should be able to try any key.
             Purpose::Demo => {
-                options.clients = 0;
                 options.parties[0].1 = vec![AccessGrant::everything()];
                 options.parameters.history_bytes = 16 << 20;
             }
@@ -118,6 +115,7 @@ impl DemoDirectory {
             console_client,
             file,
             network,
+            purpose,
             _temporary: temporary,
             _lock: lock,
         })
@@ -131,6 +129,7 @@ impl DemoDirectory {
     pub(crate) fn client(&self, client: DemoClient) -> &Path {
         let first_party = self.layout.clients.len() - self.layout.admins.len();
         match client {
+            DemoClient::User if self.purpose == Purpose::Demo => &self.layout.clients[first_party],
             DemoClient::User => &self.layout.clients[0],
             DemoClient::Party(number) => &self.layout.clients[first_party + number],
         }
@@ -139,7 +138,7 @@ impl DemoDirectory {
 
 /// Finds a replica by its ID, or by the name of its party, in a cluster of this size.
 pub fn find_replica(name: &str, replicas: u16) -> Result<u16, DemoError> {
-    let parties = (0..replicas).zip(PARTY_NAMES);
+    let parties = (0..replicas).zip(TRIAL_PARTIES);
     let found = parties.clone().find(|(id, party)| *party == name || id.to_string() == name);
     found.map(|(id, _)| id).ok_or_else(|| DemoError::NoSuchReplica {
         name: name.to_owned(),

@@ -5,6 +5,6 @@ mod coordination;
 mod custom_service;
 mod operations;
 pub mod receipts;
-mod recipes;
+pub mod recipes;
 mod sessions;
 mod streams;

@@ -5,7 +5,7 @@ mod discovery;
 mod election;
 #[expect(dead_code, reason = "the test replaces `main`")]
 #[path = "../../../src/runtime/client/examples/job_queue.rs"]
-mod job_queue;
+pub mod job_queue;
 
 use crate::support::{Cluster, frequent_checkpoints, within};
 use quorate_client::{KeyRange, KeyValueClient};

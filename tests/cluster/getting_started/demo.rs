@@ -1,6 +1,7 @@
 //! `quorate demo`, and the faults that its console injects.
 
-use crate::support::{quorate, send_http, until_found};
+use crate::client::recipes::job_queue;
+use crate::support::{quorate, send_http, until_found, within};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
@@ -124,6 +125,48 @@ fn demo_ends_by_itself_although_its_port_and_directory_are_taken() {
     assert_eq!(run("demo --byzantine 4=silent").status.code(), Some(2));
     assert!(other.exists());
     assert_eq!(processes_in(directory.path()), 0);
+}
+
+mod greeting {
+    include!("../../../src/runtime/client/examples/greeting.rs");
+
+    pub fn run() {
+        main().expect("the example succeeds");
+    }
+}
+
+/// The examples name files relative to the directory in which the demo runs. A test cannot change
+/// its working directory while other tests run, so this one starts itself again in that directory.
+#[test]
+fn examples_of_the_rust_client_run_against_the_demo() {
+    const BESIDE_DEMO: &str = "QUORATE_TEST_BESIDE_DEMO";
+    if std::env::var_os(BESIDE_DEMO).is_some() {
+        greeting::run();
+        return run_job_queue_as_documented();
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let _demo = Demo::start(directory.path());
+    let mut again = Command::new(std::env::current_exe().expect("the test's binary"));
+    again.arg("examples_of_the_rust_client_run_against_the_demo");
+    let output = again.env(BESIDE_DEMO, "yes").current_dir(&directory).output();
+    let output = output.expect("the test's binary starts");
+    assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed;"), "{output:?}");
+}
+
+/// Runs the two commands that the example's first comment gives.
+#[tokio::main]
+async fn run_job_queue_as_documented() {
+    let source = include_str!("../../../src/runtime/client/examples/job_queue.rs");
+    let commands: Vec<Vec<&str>> = source
+        .lines()
+        .filter_map(|line| line.split_once("--example job_queue -- "))
+        .map(|(_, arguments)| arguments.split(' ').collect())
+        .collect();
+    let [worker, job] = &commands[..] else { panic!("two commands, not {commands:?}") };
+    tokio::select! {
+        ended = job_queue::run_command(worker) => panic!("the worker has ended: {ended:?}"),
+        done = within("the job", job_queue::run_command(job)) => done.expect("the job is done"),
+    }
 }
 
 #[test]

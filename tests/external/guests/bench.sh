@@ -14,16 +14,16 @@ for config in config/replica-*.toml; do
     "$quorate" node --config "$config" 2>/dev/null &
 done
 export QUORATE_CONFIG=config/client-0.toml
-admin=(--admin-key keys/admin-0.key)
+admin=(--admin-key=keys/admin-{bolt,acme,cora}.key)
 
-# The 64 clients belong to the party admin-0, and only acme can give it money.
+# Only the client of a party may call a program, so all 64 clients of the benchmark use bolt's keys.
+for id in $(seq 0 63); do
+    cp config/client-bolt.toml "config/client-$id.toml"
+done
 {
-    "$quorate" policy set bank/ program --code "$root/target/guests/bank-rust.wasm" "${admin[@]}"
-    read -r request fingerprint < <("$quorate" party new-key acme --dir acme -o json | jq -r '"\(.file) \(.fingerprint)"')
-    "$quorate" party add "$request" --fingerprint "$fingerprint" --approvals 1 --force "${admin[@]}"
-    "$quorate" client add issuer --dir issuer --allow rw:bank/ --admin-key acme/keys/admin.key
-    sleep 1
-    "$quorate" call bank/ 'issue admin-0 1000000000' --config issuer/config/issuer.toml
+    "$quorate" policy set bank/ program --code "$root/target/guests/bank-rust.wasm" --parties acme,bolt "${admin[@]}"
+    "$quorate" client rights bolt --allow rw: "${admin[@]}"
+    "$quorate" call bank/ 'issue bolt 1000000000' --config config/client-acme.toml
 } >/dev/null
 
 measure() { "$quorate" bench --dir . --clients 64 --duration 5s --warm-up 1s "$@"; }

@@ -32,7 +32,7 @@ if [[ -z ${QUORATE:-} ]]; then
 fi
 [[ -e target/guests/bank-rust.wasm ]] || tests/external/guests/build.sh
 cluster=$directory/cluster
-"$QUORATE" init --dir "$cluster" --parties acme,bolt,cora,dune --base-port "$base_port" >/dev/null
+"$QUORATE" init --dir "$cluster" --base-port "$base_port" >/dev/null
 for id in 0 1 2; do
     node=("$QUORATE")
     ((id < 2)) || node=("${qemu[@]}" "target/$target/debug/quorate")

@@ -29,7 +29,8 @@ use std::sync::Arc;
 /// inputs, or accept the loss with --until-seq.
 ///
 /// With --party, it writes the cluster file for these parties. Each of them should run the command
-/// itself, with the --dir of its 'quorate party new'. Without --party, it creates a trial cluster.
+/// itself, with the --dir of its 'quorate party new'. Without --party, it creates a trial cluster
+/// in which one administrator, with the key keys/admin-0.key, stands in for all the old parties.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot restore monday.snapshot --cluster old/cluster.toml --dir trial

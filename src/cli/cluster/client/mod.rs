@@ -39,7 +39,7 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate client add billing billing.request --allow rw:acme/billing/ --max-bytes 1GiB \\
       --admin-key keys/admin.key
-  quorate client add trial --dir trial --allow rw: --admin-key keys/admin-0.key")]
+  quorate client add trial --dir trial --allow rw: --admin-key=keys/admin-{acme,bolt,cora}.key")]
     Add {
         #[command(flatten)]
         rights: RightsArgs,

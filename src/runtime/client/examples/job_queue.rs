@@ -42,7 +42,8 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn run_command(arguments: &[&str]) -> Result<(), Box<dyn std::error::Error>> {
+/// Runs the command that the arguments describe.
+pub async fn run_command(arguments: &[&str]) -> Result<(), Box<dyn std::error::Error>> {
     let (config, job) = match arguments {
         [config, "run", id, input] => (config, Some((id, input))),
         [config, "work"] => (config, None),
