@@ -1,11 +1,11 @@
 //! The vocabulary of all other crates: numbers and times, the wire encoding, keys and signatures.
 
-#[cfg(feature = "testing")]
-pub mod audit;
 mod blob;
 pub mod crypto;
 pub mod format;
 pub mod hex;
+#[cfg(feature = "testing")]
+pub mod invariants;
 pub mod marked;
 #[cfg(feature = "testing")]
 pub mod model;

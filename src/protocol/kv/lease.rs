@@ -283,13 +283,13 @@ pub(super) fn execute(
 /// Compares the keys and the weight of each lease with the keys that name it. Returns how many
 /// leases each client has.
 #[cfg(feature = "testing")]
-pub(super) fn audit(
+pub(super) fn check_invariants(
     snapshot: &RawSnapshot<'_>,
     mut keys_by_lease: std::collections::BTreeMap<LeaseId, Vec<(&[u8], KeyRecord<'_>)>>,
-    audit: &mut quorate_core::audit::Audit,
+    inspection: &mut quorate_core::invariants::Inspection,
 ) -> std::collections::BTreeMap<ClientId, u64> {
     let attached = snapshot.range(&KeyRange::prefix([KEYS])).count();
-    audit.recounted(
+    inspection.recounted(
         "the number of keys with a lease",
         attached,
         keys_by_lease.values().map(Vec::len).sum(),
@@ -300,12 +300,12 @@ pub(super) fn audit(
         let lease = find(snapshot, id).expect("the lease was just listed");
         let keys = keys_by_lease.remove(&id).unwrap_or_default();
         let names = keys.iter().map(|(key, _)| Blob::from(*key)).collect();
-        audit.recounted("the keys of a lease", keys_of(snapshot, id), names);
+        inspection.recounted("the keys of a lease", keys_of(snapshot, id), names);
         let of_keys: u64 =
             keys.iter().map(|(key, record)| weight_of(key, record.value.len()).0).sum();
-        audit.recounted("the weight of a lease", lease.weight, EMPTY_WEIGHT.0 + of_keys);
+        inspection.recounted("the weight of a lease", lease.weight, EMPTY_WEIGHT.0 + of_keys);
         *by_client.entry(lease.client).or_default() += 1;
     }
-    audit.holds("the lease of each key exists", keys_by_lease.is_empty());
+    inspection.holds("the lease of each key exists", keys_by_lease.is_empty());
     by_client
 }

@@ -30,13 +30,13 @@
 #![cfg_attr(not(feature = "execute"), allow(dead_code, unused_imports))]
 
 mod amendments;
-#[cfg(feature = "testing")]
-pub mod audit;
 pub mod capacity;
 mod consent;
 mod evaluate;
 mod events;
 mod history;
+#[cfg(feature = "testing")]
+pub mod invariants;
 mod key_history;
 mod lease;
 mod lease_id;

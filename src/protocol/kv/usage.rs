@@ -160,12 +160,12 @@ pub(super) fn list(snapshot: &RawSnapshot<'_>) -> KvOutcome {
 /// Compares the usage of all clients and parties with the bytes and leases that each client has.
 /// `by_party` has the bytes of the permanent entries.
 #[cfg(feature = "testing")]
-pub(super) fn audit(
+pub(super) fn check_invariants(
     snapshot: &RawSnapshot<'_>,
     bytes: BTreeMap<ClientId, u64>,
     leases: BTreeMap<ClientId, u64>,
     mut by_party: BTreeMap<Owner, u64>,
-    audit: &mut quorate_core::audit::Audit,
+    inspection: &mut quorate_core::invariants::Inspection,
 ) {
     let mut by_client = bytes.clone();
     for (client, count) in leases {
@@ -177,6 +177,6 @@ pub(super) fn audit(
         }
     }
     let KvOutcome::Usage { clients, parties } = list(snapshot) else { unreachable!() };
-    audit.recounted("the usage of the clients", clients.into_iter().collect(), by_client);
-    audit.recounted("the usage of the parties", parties.into_iter().collect(), by_party);
+    inspection.recounted("the usage of the clients", clients.into_iter().collect(), by_client);
+    inspection.recounted("the usage of the parties", parties.into_iter().collect(), by_party);
 }

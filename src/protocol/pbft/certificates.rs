@@ -100,20 +100,20 @@ impl Certificates {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Certificates {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Certificates {
+    impl Invariants for Certificates {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Certificates {
                 counted: prepared, decided;
                 fixed: decided_through;
             });
-            let window = audit.scale.window;
-            audit.at_most("prepared certificates", prepared.len(), window);
-            audit.at_most("commit certificates", decided.len(), window);
+            let window = inspection.scale.window;
+            inspection.at_most("prepared certificates", prepared.len(), window);
+            inspection.at_most("commit certificates", decided.len(), window);
         }
     }
 }

@@ -206,14 +206,14 @@ impl Agreement {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Checkpoints {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Checkpoints {
+    impl Invariants for Checkpoints {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Checkpoints {
                 counted: votes;
                 single: certificate, vote_for_start;
                 fixed: stable, window, end;
@@ -221,12 +221,13 @@ mod audit {
             for (seq, tally) in votes {
                 // The start of an epoch is stable before its new members have signed it (EP-7).
                 let is_open = seq > stable || (seq == stable && self.certificate.is_none());
-                audit.holds("only checkpoints without a stable certificate have votes", is_open);
+                inspection
+                    .holds("only checkpoints without a stable certificate have votes", is_open);
                 let are_in_place = tally.ids().all(|vote| vote.seq == *seq);
-                audit.holds("each checkpoint vote is kept at its number", are_in_place);
+                inspection.holds("each checkpoint vote is kept at its number", are_in_place);
             }
-            audit.at_most("checkpoints with votes", votes.len(), audit.scale.checkpoints);
-            votes.audit(audit);
+            inspection.at_most("checkpoints with votes", votes.len(), inspection.scale.checkpoints);
+            votes.check_invariants(inspection);
         }
     }
 }

@@ -73,15 +73,15 @@ impl Slot {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Slot {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Slot {
-                audited: prepares, commits;
+    impl Invariants for Slot {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Slot {
+                nested: prepares, commits;
                 single: proposal;
             });
         }

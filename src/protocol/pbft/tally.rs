@@ -95,10 +95,10 @@ impl<T: Vote> Tally<T> {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
     impl<T: Vote> Tally<T> {
         pub(crate) fn ids(&self) -> impl Iterator<Item = quorate_message::VoteId> {
@@ -106,14 +106,14 @@ mod audit {
         }
     }
 
-    impl<T> Audited for Tally<T> {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Tally {
+    impl<T> Invariants for Tally<T> {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Tally {
                 counted: votes;
             });
-            audit.only_members("voters", votes.keys());
+            inspection.only_members("voters", votes.keys());
             let most = votes.values().map(Vec::len).max().unwrap_or(0);
-            audit.at_most("votes of one replica", most, MAX_VOTES_PER_REPLICA);
+            inspection.at_most("votes of one replica", most, MAX_VOTES_PER_REPLICA);
         }
     }
 }

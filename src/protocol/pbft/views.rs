@@ -345,50 +345,54 @@ impl Views {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Views {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Views {
+    impl Invariants for Views {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Views {
                 counted: view_changes, status;
                 single: entered;
                 fixed: id, committee, start, current;
             });
-            audit.only_members("view-changes", view_changes.keys());
+            inspection.only_members("view-changes", view_changes.keys());
             match status {
-                ViewStatus::Active(active) => active.audit(audit),
+                ViewStatus::Active(active) => active.check_invariants(inspection),
                 ViewStatus::Changing(changing) => {
-                    changing.audit(audit);
+                    changing.check_invariants(inspection);
                     let are_awaited =
                         changing.early_votes.keys().all(|(vote, _)| vote.view == *current);
-                    audit.holds("early votes are of the awaited view", are_awaited);
+                    inspection.holds("early votes are of the awaited view", are_awaited);
                 }
             }
         }
     }
 
-    impl Audited for Active {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Active {
+    impl Invariants for Active {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Active {
                 counted: slots;
                 fixed: next_seq, chosen_up_to;
             });
-            audit.at_most("slots", slots.len(), audit.scale.window);
-            slots.audit(audit);
+            inspection.at_most("slots", slots.len(), inspection.scale.window);
+            slots.check_invariants(inspection);
         }
     }
 
-    impl Audited for Changing {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Changing {
+    impl Invariants for Changing {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Changing {
                 counted: early_votes;
             });
             let voters = early_votes.keys().map(|(_, voter)| voter);
-            audit.only_members("early votes", voters.clone());
-            audit.each_sender("early votes of one replica", voters, 2 * audit.scale.window);
+            inspection.only_members("early votes", voters.clone());
+            inspection.each_sender(
+                "early votes of one replica",
+                voters,
+                2 * inspection.scale.window,
+            );
         }
     }
 }

@@ -170,19 +170,23 @@ impl VoteGuard {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for VoteGuard {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => VoteGuard {
+    impl Invariants for VoteGuard {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => VoteGuard {
                 counted: signed;
                 single: signer;
                 fixed: domain, min_view, unlogged;
             });
-            audit.at_most("entries of the vote guard", signed.len(), 4 * audit.scale.window + 2);
+            inspection.at_most(
+                "entries of the vote guard",
+                signed.len(),
+                4 * inspection.scale.window + 2,
+            );
         }
     }
 }

@@ -281,32 +281,32 @@ impl Replica {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Replica {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Replica {
-                audited: agreement, batches, proposals, checkers, states, epochs, reads,
+    impl Invariants for Replica {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Replica {
+                nested: agreement, batches, proposals, checkers, states, epochs, reads,
                     tentative, agreed_timers, sync, watchdog, mempool;
                 single: epoch, executor, out;
                 fixed: id, settings, empty_batch_limit, work_since_tick, now, due;
             });
-            audit.is_current("the committee of the epoch", self.epoch.committee());
-            proposals.audit_view(self.view(), agreement.stable(), audit);
+            inspection.is_current("the committee of the epoch", self.epoch.committee());
+            proposals.check_view(self.view(), agreement.stable(), inspection);
 
             let mut prepared = agreement.certificates().all_prepared();
             let has_all = prepared.all(|certificate| batches.has(certificate.digest()));
-            audit.holds("the replica has the batches that the agreement relies on", has_all);
+            inspection.holds("the replica has the batches that the agreement relies on", has_all);
 
             let is_stuck = states.is_stuck() && !self.is_halted();
-            audit.holds("a state that checkpoints wait for is being saved", !is_stuck);
+            inspection.holds("a state that checkpoints wait for is being saved", !is_stuck);
 
             // Only a fetched state can be above the window (SY-4).
             let above_window = states.undurable().filter(|seq| *seq > agreement.window_end());
-            audit.at_most("unsaved states above the window", above_window.count(), 1);
+            inspection.at_most("unsaved states above the window", above_window.count(), 1);
         }
     }
 }

@@ -198,7 +198,8 @@ impl Replica {
 
 /// The number of items that a replica holds in memory, for metrics and tests.
 ///
-/// Each has a limit that follows from the genesis (LI-1). So has every other field: see the audits.
+/// Each has a limit that follows from the genesis (LI-1). Every other field has one, too, which
+/// `check_invariants` states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemoryUsage {
     /// Slots of the current view; at most the window.

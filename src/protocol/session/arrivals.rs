@@ -49,18 +49,18 @@ impl Arrivals {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Arrivals {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Arrivals {
+    impl Invariants for Arrivals {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Arrivals {
                 counted: last;
                 fixed: max_extension;
             });
-            audit.one_per_replica("arrivals", last.len());
+            inspection.one_per_replica("arrivals", last.len());
         }
     }
 }

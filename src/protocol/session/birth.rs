@@ -92,24 +92,24 @@ impl BirthQuery {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for BirthQuery {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => BirthQuery {
-                audited: round;
+    impl Invariants for BirthQuery {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => BirthQuery {
+                nested: round;
                 fixed: settings, nonce;
             });
         }
     }
 
-    impl Audited for Round {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Round {
-                audited: executed, bounds;
+    impl Invariants for Round {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Round {
+                nested: executed, bounds;
                 fixed: began, retry_at, pause;
             });
         }

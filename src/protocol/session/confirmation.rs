@@ -115,18 +115,18 @@ impl Confirmation {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Confirmation {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Confirmation {
+    impl Invariants for Confirmation {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Confirmation {
                 counted: confirmed;
                 fixed: is_needed, nonce, asked, retry_at, retry_interval, valid_until;
             });
-            audit.only_members("confirmations", confirmed);
+            inspection.only_members("confirmations", confirmed);
         }
     }
 }

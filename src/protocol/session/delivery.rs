@@ -297,29 +297,29 @@ impl Delivery {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Sent {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Sent {
+    impl Invariants for Sent {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Sent {
                 counted: copies;
                 single: request;
                 fixed: bytes, asked, retry_at, pause;
             });
-            audit.only_members("copies of a request", copies.keys());
+            inspection.only_members("copies of a request", copies.keys());
         }
     }
 
-    impl Audited for Delivery {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Delivery {
+    impl Invariants for Delivery {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Delivery {
                 fixed: members, settings, max_extension, primary, is_primary_down, heard,
                     large_done, pinged, last_marker, latency;
             });
-            audit.is_current("the recipients of requests", *members);
+            inspection.is_current("the recipients of requests", *members);
         }
     }
 }

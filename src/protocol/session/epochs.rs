@@ -126,20 +126,20 @@ impl<S: Scheme> Epochs<S> {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl<S> Audited for Epochs<S> {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Epochs {
+    impl<S> Invariants for Epochs<S> {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Epochs {
                 counted: later, asked;
                 single: scheme, first;
                 fixed: retry_interval;
             });
-            audit.at_most("epoch proofs", later.len(), audit.scale.epochs);
-            audit.one_per_replica("queries for epoch proofs", asked.len());
+            inspection.at_most("epoch proofs", later.len(), inspection.scale.epochs);
+            inspection.one_per_replica("queries for epoch proofs", asked.len());
         }
     }
 }

@@ -34,19 +34,19 @@ impl Output {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Output {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Output {
+    impl Invariants for Output {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Output {
                 counted: outgoing, outcomes, wrong_answers;
             });
-            audit.at_most("outgoing messages", outgoing.len(), MAX_OUTGOING);
-            audit.at_most("outcomes", outcomes.len(), 2 * crate::MAX_OUTCOMES);
-            audit.one_per_replica("counts of wrong answers", wrong_answers.len());
+            inspection.at_most("outgoing messages", outgoing.len(), MAX_OUTGOING);
+            inspection.at_most("outcomes", outcomes.len(), 2 * crate::MAX_OUTCOMES);
+            inspection.one_per_replica("counts of wrong answers", wrong_answers.len());
         }
     }
 }

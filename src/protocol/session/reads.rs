@@ -597,38 +597,38 @@ impl Reads {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Reads {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Reads {
+    impl Invariants for Reads {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Reads {
                 counted: by_quorum, to_order, slow;
-                audited: arrivals, accepted;
+                nested: arrivals, accepted;
                 fixed: committee, settings, next, round_trip, watch_revision;
             });
-            audit.is_current("the committee for reads", *committee);
-            audit.at_most("open reads", by_quorum.len() + to_order.len(), MAX_READS);
-            audit.one_per_replica("slow replicas", slow.len());
-            by_quorum.audit(audit);
+            inspection.is_current("the committee for reads", *committee);
+            inspection.at_most("open reads", by_quorum.len() + to_order.len(), MAX_READS);
+            inspection.one_per_replica("slow replicas", slow.len());
+            by_quorum.check_invariants(inspection);
         }
     }
 
-    impl Audited for QuorumRead {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => QuorumRead {
+    impl Invariants for QuorumRead {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => QuorumRead {
                 counted: results, first_asked;
-                audited: answers;
+                nested: answers;
                 single: operation;
                 fixed: digest, until, asked, last_answer, deadline, query, others_at, is_overdue;
             });
-            audit.each_sender("queries to one replica", first_asked.iter(), 1);
-            audit.at_most("results of a read", results.len(), answers.count());
+            inspection.each_sender("queries to one replica", first_asked.iter(), 1);
+            inspection.at_most("results of a read", results.len(), answers.count());
             let largest = results.iter().map(|result| result.len()).max().unwrap_or(0);
-            audit.at_most("bytes in the state of a replica", largest, MAX_STATE_BYTES);
-            audit.only_members("recipients of a read", first_asked);
+            inspection.at_most("bytes in the state of a replica", largest, MAX_STATE_BYTES);
+            inspection.only_members("recipients of a read", first_asked);
         }
     }
 }

@@ -335,47 +335,51 @@ impl Pending {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for ReceiptCollector {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => ReceiptCollector {
+    impl Invariants for ReceiptCollector {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => ReceiptCollector {
                 counted: pending, closed;
                 fixed: client, committee, epoch, settings;
             });
-            audit.is_current("the committee for receipts", *committee);
-            audit.at_most(
+            inspection.is_current("the committee for receipts", *committee);
+            inspection.at_most(
                 "bundles without receipts",
                 pending.len() + closed.len(),
-                audit.scale.client_window,
+                inspection.scale.client_window,
             );
-            pending.audit(audit);
+            pending.check_invariants(inspection);
         }
     }
 
-    impl Audited for Pending {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Pending {
+    impl Invariants for Pending {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Pending {
                 counted: bundle, expected;
                 fixed: retry_at, pause, early_retry;
             });
-            audit.recounted("the number of expected receipts", expected.len(), bundle.done.len());
+            inspection.recounted(
+                "the number of expected receipts",
+                expected.len(),
+                bundle.done.len(),
+            );
             for receipt in expected {
-                receipt.audit(audit);
+                receipt.check_invariants(inspection);
             }
         }
     }
 
-    impl Audited for Expected {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Expected {
+    impl Invariants for Expected {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Expected {
                 counted: signed;
                 fixed: seq, operation, result;
             });
-            audit.only_members("signatures of a receipt", signed.keys());
+            inspection.only_members("signatures of a receipt", signed.keys());
         }
     }
 }

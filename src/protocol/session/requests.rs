@@ -817,69 +817,81 @@ fn sign(
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Requests {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Requests {
+    impl Invariants for Requests {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Requests {
                 counted: bundles, open, without_room, awaiting_receipts, executed, expiries;
-                audited: delivery, accepted;
+                nested: delivery, accepted;
                 single: author;
                 fixed: config, used, sent_through, waiting_operations, waiting_bytes, active_at,
                     min_born;
             });
-            audit.is_current("the committee for requests", config.committee);
+            inspection.is_current("the committee for requests", config.committee);
             let mut sent = bundles.values().filter_map(|bundle| bundle.sent.as_ref());
             let are_current = sent.all(|sent| sent.request.body.session == self.author.session);
-            audit.holds("each sent request belongs to the current session", are_current);
+            inspection.holds("each sent request belongs to the current session", are_current);
 
-            let window = audit.scale.client_window;
-            audit.at_most("open operations", open.len(), window + MAX_WAITING_OPERATIONS as usize);
-            audit.at_most(
+            let window = inspection.scale.client_window;
+            inspection.at_most(
+                "open operations",
+                open.len(),
+                window + MAX_WAITING_OPERATIONS as usize,
+            );
+            inspection.at_most(
                 "bundles that await receipts",
                 awaiting_receipts.len() + executed.len(),
                 window + bundles.len(),
             );
-            audit.only_members("reports of an expiry", expiries);
-            open.audit(audit);
-            bundles.audit(audit);
+            inspection.only_members("reports of an expiry", expiries);
+            open.check_invariants(inspection);
+            bundles.check_invariants(inspection);
 
             let unsettled = bundles.iter().flat_map(|(first, bundle)| {
                 let numbered = (first.0..).map(RequestNumber).zip(&bundle.outcomes);
                 numbered.filter(|(_, outcome)| outcome.is_none()).map(|(number, _)| number)
             });
-            audit.recounted(
+            inspection.recounted(
                 "the open numbers",
                 open.keys().copied().collect::<Vec<_>>(),
                 unsettled.collect(),
             );
             let are_open = without_room.iter().all(|first| bundles.contains_key(first));
-            audit.holds("only open bundles lack room", are_open);
+            inspection.holds("only open bundles lack room", are_open);
             let unsent = bundles.values().filter(|bundle| bundle.sent.is_none());
             let operations = unsent.clone().map(|bundle| bundle.operations.len() as u64).sum();
-            audit.recounted("the number of queued operations", *waiting_operations, operations);
-            audit.recounted("the queued bytes", *waiting_bytes, unsent.map(Bundle::bytes).sum());
+            inspection.recounted(
+                "the number of queued operations",
+                *waiting_operations,
+                operations,
+            );
+            inspection.recounted(
+                "the queued bytes",
+                *waiting_bytes,
+                unsent.map(Bundle::bytes).sum(),
+            );
         }
     }
 
-    impl Audited for Bundle {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Bundle {
+    impl Invariants for Bundle {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Bundle {
                 counted: operations, outcomes;
-                audited: sent, refusals;
+                nested: sent, refusals;
                 fixed: ticket, deadline, caller, receipts, declined;
             });
-            audit.recounted("the number of outcomes", outcomes.len(), operations.len());
+            inspection.recounted("the number of outcomes", outcomes.len(), operations.len());
         }
     }
 
-    impl Audited for Operation {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Operation {
-                audited: reports, tentative;
+    impl Invariants for Operation {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Operation {
+                nested: reports, tentative;
                 fixed: bundle, digest;
             });
         }

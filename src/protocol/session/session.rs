@@ -659,26 +659,30 @@ impl<S: Scheme> Session<S> {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl<S: Scheme> Audited for Session<S> {
-        fn audit(&self, audit: &mut Audit) {
-            audit.members = Some(self.epochs.latest().committee().for_clients());
-            fields!(audit, self => Session {
+    impl<S: Scheme> Invariants for Session<S> {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            inspection.members = Some(self.epochs.latest().committee().for_clients());
+            fields!(inspection, self => Session {
                 counted: unconfirmed;
-                audited: confirmation, epochs, birth, views, requests, reads, watches, receipts,
+                nested: confirmation, epochs, birth, views, requests, reads, watches, receipts,
                     out;
                 fixed: client, committee, settings, stays_ready;
             });
-            audit.is_current("the session's committee", *committee);
-            audit.only_members("senders of unconfirmed answers", unconfirmed.keys());
+            inspection.is_current("the session's committee", *committee);
+            inspection.only_members("senders of unconfirmed answers", unconfirmed.keys());
             for UnconfirmedAnswers { messages: waiting, bytes: _ } in unconfirmed.values() {
-                audit.at_most("unconfirmed answers of a replica", waiting.len(), MAX_UNCONFIRMED);
+                inspection.at_most(
+                    "unconfirmed answers of a replica",
+                    waiting.len(),
+                    MAX_UNCONFIRMED,
+                );
                 let bytes = waiting.iter().map(ToClient::result_bytes).sum();
-                audit.at_most(
+                inspection.at_most(
                     "unconfirmed bytes",
                     bytes,
                     self.parameters().client_kept_bytes as usize,

@@ -75,17 +75,17 @@ impl<T: Ord + Copy> Tally<T> {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl<T> Audited for Tally<T> {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Tally {
+    impl<T> Invariants for Tally<T> {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Tally {
                 counted: answers;
             });
-            audit.only_members("answers", answers.keys());
+            inspection.only_members("answers", answers.keys());
         }
     }
 }

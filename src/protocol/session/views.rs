@@ -34,15 +34,15 @@ impl Views {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Views {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Views {
-                audited: reported;
+    impl Invariants for Views {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Views {
+                nested: reported;
                 fixed: first;
             });
         }

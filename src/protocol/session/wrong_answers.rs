@@ -155,47 +155,47 @@ pub(super) fn contradicts_revision(accepted: &Blob, other: &Blob) -> bool {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for AcceptedResults {
-        fn audit(&self, audit: &mut Audit) {
+    impl Invariants for AcceptedResults {
+        fn check_invariants(&self, inspection: &mut Inspection) {
             let AcceptedResults(results) = self;
-            audit.at_most("accepted results", results.len(), MAX_ACCEPTED);
-            results.audit(audit);
+            inspection.at_most("accepted results", results.len(), MAX_ACCEPTED);
+            results.check_invariants(inspection);
         }
     }
 
-    impl Audited for Accepted {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Accepted {
+    impl Invariants for Accepted {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Accepted {
                 counted: counted;
                 fixed: operation, seq, result;
             });
-            audit.one_per_replica("late replies", counted.len());
+            inspection.one_per_replica("late replies", counted.len());
         }
     }
 
-    impl Audited for AcceptedReads {
-        fn audit(&self, audit: &mut Audit) {
+    impl Invariants for AcceptedReads {
+        fn check_invariants(&self, inspection: &mut Inspection) {
             let AcceptedReads(reads) = self;
-            audit.at_most("accepted reads", reads.len(), MAX_ACCEPTED_READS);
+            inspection.at_most("accepted reads", reads.len(), MAX_ACCEPTED_READS);
             for read in reads {
-                read.audit(audit);
+                read.check_invariants(inspection);
             }
         }
     }
 
-    impl Audited for AcceptedRead {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => AcceptedRead {
+    impl Invariants for AcceptedRead {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => AcceptedRead {
                 counted: answered;
                 single: operation, result;
                 fixed: number;
             });
-            audit.one_per_replica("late answers", answered.len());
+            inspection.one_per_replica("late answers", answered.len());
         }
     }
 }

@@ -36,7 +36,9 @@ pub use addresses::AddressTable;
 pub use cluster::ClusterFile;
 pub use follower::{FileFollower, FollowError, InstallError, install_epochs};
 pub use grant::{AccessGrant, GrantError, unescape};
-pub use init::{InitError, InitOptions, Layout, Ports, TRIAL_PARTIES, init, init_admin, init_replica};
+pub use init::{
+    InitError, InitOptions, Layout, Ports, TRIAL_PARTIES, init, init_admin, init_replica,
+};
 pub use keys::{KeyError, KeyFiles, Keys, ReplicaKeys};
 pub use service::ServiceDirectories;
 pub use warning::ConfigWarning;

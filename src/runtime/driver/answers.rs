@@ -261,31 +261,31 @@ impl<T> Queues<T> {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Answers {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Answers {
+    impl Invariants for Answers {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Answers {
                 counted: queues;
                 single: filled;
             });
-            queues.lock().audit(audit);
+            queues.lock().check_invariants(inspection);
         }
     }
 
-    impl<T> Audited for Queues<T> {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Queues {
+    impl<T> Invariants for Queues<T> {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Queues {
                 counted: waiting, turns;
                 fixed: was_client, max_waiting;
             });
             let mut in_turn: Vec<_> = turns.iter().collect();
             in_turn.sort();
-            audit.recounted("the turns of waiting answers", in_turn, waiting.keys().collect());
-            audit.holds(
+            inspection.recounted("the turns of waiting answers", in_turn, waiting.keys().collect());
+            inspection.holds(
                 "each queue of answers has one",
                 waiting.values().all(|queue| !queue.is_empty()),
             );

@@ -406,25 +406,29 @@ impl Taken {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::Audit;
     use quorate_core::fields;
+    use quorate_core::invariants::Inspection;
 
     impl<T> Inbox<T> {
         /// `sizes` are those of all messages that have a place, here or in the pool.
-        pub(crate) fn audit(&self, audit: &mut Audit, sizes: &[(Source, Vec<usize>)]) {
-            fields!(audit, self => Inbox {
+        pub(crate) fn check_invariants(
+            &self,
+            inspection: &mut Inspection,
+            sizes: &[(Source, Vec<usize>)],
+        ) {
+            fields!(inspection, self => Inbox {
                 counted: queues;
                 single: filled;
             });
-            queues.lock().audit(audit, sizes);
+            queues.lock().check_invariants(inspection, sizes);
         }
     }
 
     impl<T> Queues<T> {
-        fn audit(&self, audit: &mut Audit, sizes: &[(Source, Vec<usize>)]) {
-            fields!(audit, self => Queues {
+        fn check_invariants(&self, inspection: &mut Inspection, sizes: &[(Source, Vec<usize>)]) {
+            fields!(inspection, self => Queues {
                 counted: by_source, turns, urgent;
                 single: clients_room;
                 fixed: room, max_clients_bytes, depth, clients_bytes, is_closed;
@@ -434,10 +438,14 @@ mod audit {
             for (source, sizes) in sizes {
                 let queue = &by_source[source];
                 let bytes = sizes.iter().sum();
-                audit.recounted("the places in the inbox of a source", queue.places, sizes.len());
-                audit.recounted("the bytes in the inbox of a source", queue.bytes, bytes);
+                inspection.recounted(
+                    "the places in the inbox of a source",
+                    queue.places,
+                    sizes.len(),
+                );
+                inspection.recounted("the bytes in the inbox of a source", queue.bytes, bytes);
                 let turns = turns.iter().filter(|other| other == source).count();
-                audit.recounted("the turns of a source", turns, queue.waiting.len().min(1));
+                inspection.recounted("the turns of a source", turns, queue.waiting.len().min(1));
                 actual.bytes += bytes;
                 if source.is_client() {
                     actual.clients += sizes.len();
@@ -446,15 +454,15 @@ mod audit {
                     actual.peers += sizes.len();
                 }
             }
-            audit.recounted("the depth of the inbox", *depth, actual);
-            audit.recounted("the clients' bytes in the inbox", *clients_bytes, of_clients);
-            audit.at_most("turns in the inbox", turns.iter().count(), by_source.len());
+            inspection.recounted("the depth of the inbox", *depth, actual);
+            inspection.recounted("the clients' bytes in the inbox", *clients_bytes, of_clients);
+            inspection.at_most("turns in the inbox", turns.iter().count(), by_source.len());
             // Only this node causes them: one for each checked batch, saved state and closed
             // connection.
-            audit.at_most(
+            inspection.at_most(
                 "urgent events",
                 urgent.len(),
-                8 * audit.scale.window * audit.scale.replicas,
+                8 * inspection.scale.window * inspection.scale.replicas,
             );
         }
     }

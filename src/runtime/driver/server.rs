@@ -146,21 +146,21 @@ impl Server {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
     /// The simulator reads the sizes in the outboxes itself.
-    impl Audited for Server {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Server {
+    impl Invariants for Server {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Server {
                 counted: inbox;
-                audited: pool, answers;
+                nested: pool, answers;
                 single: platform, budgets, outboxes, scheme, verifier;
                 fixed: limits;
             });
-            inbox.audit(audit, &self.inbox_sizes());
+            inbox.check_invariants(inspection, &self.inbox_sizes());
         }
     }
 }

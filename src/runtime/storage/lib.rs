@@ -501,15 +501,15 @@ fn exists(files: &dyn FileSystem, path: &Path) -> Result<bool, StorageError> {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::invariants::{Inspection, Invariants};
 
     /// Reads the whole state database, so the simulator does it only now and then.
-    impl Audited for Storage {
-        fn audit(&self, audit: &mut Audit) {
-            self.state_writer.audit(audit);
-            self.log.audit(audit);
+    impl Invariants for Storage {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            self.state_writer.check_invariants(inspection);
+            self.log.check_invariants(inspection);
         }
     }
 }

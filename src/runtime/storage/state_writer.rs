@@ -5,7 +5,7 @@
 use super::error::StorageError;
 use super::states::{Job, States};
 #[cfg(feature = "testing")]
-use quorate_core::audit::{Audit, Audited};
+use quorate_core::invariants::{Inspection, Invariants};
 use quorate_core::sync::{Mutex, ignore_poison};
 use quorate_core::types::{Digest, Seq};
 use std::mem;
@@ -28,7 +28,7 @@ pub(super) trait StateStore: Send {
     fn carry_out(&mut self, jobs: &[Job]) -> Result<(), StorageError>;
     fn reopen(&mut self) -> Result<(), StorageError>;
     #[cfg(feature = "testing")]
-    fn audit(&self, _: &mut Audit) {}
+    fn check_invariants(&self, _: &mut Inspection) {}
 }
 
 impl StateStore for States {
@@ -41,8 +41,8 @@ impl StateStore for States {
     }
 
     #[cfg(feature = "testing")]
-    fn audit(&self, audit: &mut Audit) {
-        Audited::audit(self, audit);
+    fn check_invariants(&self, inspection: &mut Inspection) {
+        Invariants::check_invariants(self, inspection);
     }
 }
 
@@ -257,15 +257,15 @@ impl Writer {
 }
 
 #[cfg(feature = "testing")]
-impl Audited for StateWriter {
-    fn audit(&self, audit: &mut Audit) {
+impl Invariants for StateWriter {
+    fn check_invariants(&self, inspection: &mut Inspection) {
         let state = self.queue.state.lock();
-        audit.at_most("queued jobs for states", state.jobs.len(), 5);
+        inspection.at_most("queued jobs for states", state.jobs.len(), 5);
         if let Worker::Caller(writer) = &self.worker
             && !writer.is_full
             && !state.is_closed
         {
-            writer.states.audit(audit);
+            writer.states.check_invariants(inspection);
         }
     }
 }

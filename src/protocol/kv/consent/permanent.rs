@@ -170,20 +170,24 @@ impl NewEntries {
 
 /// Recounts the bytes of each party's entries, and returns them.
 #[cfg(feature = "testing")]
-pub(crate) fn audit(
+pub(crate) fn check_invariants(
     snapshot: &RawSnapshot<'_>,
-    audit: &mut quorate_core::audit::Audit,
+    inspection: &mut quorate_core::invariants::Inspection,
 ) -> std::collections::BTreeMap<Owner, u64> {
     let mut by_party = std::collections::BTreeMap::<Name, u64>::new();
     for (key, value) in snapshot.range(&KeyRange::prefix([ENTRIES])) {
         let entry = PermanentEntry::decode(snapshot, value);
-        audit.holds("each permanent entry is readable", entry.is_some());
+        inspection.holds("each permanent entry is readable", entry.is_some());
         let Some(entry) = entry else { continue };
         *by_party.entry(entry.parties[0].clone()).or_default() += entry.counted_bytes(key);
     }
     by_party.retain(|_, bytes| *bytes > 0);
     for (party, bytes) in &by_party {
-        audit.recounted("the bytes of permanent entries", bytes_of_party(snapshot, party), *bytes);
+        inspection.recounted(
+            "the bytes of permanent entries",
+            bytes_of_party(snapshot, party),
+            *bytes,
+        );
     }
     by_party.into_iter().map(|(party, bytes)| (Owner::Party(party), bytes)).collect()
 }

@@ -296,24 +296,24 @@ pub(crate) fn epoch_proofs_after(
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Epochs {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Epochs {
+    impl Invariants for Epochs {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Epochs {
                 counted: proofs, participation;
                 single: voting_keys;
                 fixed: id, start_nonce, announcements;
             });
-            audit.at_most("epoch proofs", proofs.len(), audit.scale.epochs);
+            inspection.at_most("epoch proofs", proofs.len(), inspection.scale.epochs);
             if let Participation::Starting { answered, asked_again, .. } = participation {
-                audit.one_per_replica("start answers", answered.len().max(asked_again.len()));
+                inspection.one_per_replica("start answers", answered.len().max(asked_again.len()));
             }
             let could_vote_twice = self.awaits_next_epoch() && self.voting_keys.signer().is_some();
-            audit.holds("a replica that lost its disk has no voting key", !could_vote_twice);
+            inspection.holds("a replica that lost its disk has no voting key", !could_vote_twice);
         }
     }
 }

@@ -129,14 +129,14 @@ impl BatchingDelay {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for BatchingDelay {
-        fn audit(&self, _: &mut Audit) {
-            fields!(audit, self => BatchingDelay {
+    impl Invariants for BatchingDelay {
+        fn check_invariants(&self, _: &mut Inspection) {
+            fields!(inspection, self => BatchingDelay {
                 fixed: expected_clients, since, min_agreement;
             });
         }

@@ -52,18 +52,18 @@ impl CongestionWindow {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for CongestionWindow {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => CongestionWindow {
+    impl Invariants for CongestionWindow {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => CongestionWindow {
                 counted: proposed;
                 fixed: measured;
             });
-            audit.at_most("measured proposals", proposed.len(), audit.scale.window);
+            inspection.at_most("measured proposals", proposed.len(), inspection.scale.window);
         }
     }
 }

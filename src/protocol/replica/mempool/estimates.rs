@@ -54,15 +54,19 @@ impl Estimates {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::invariants::{Inspection, Invariants};
     use quorate_message::batch::Lane;
 
-    impl Audited for Estimates {
-        fn audit(&self, audit: &mut Audit) {
+    impl Invariants for Estimates {
+        fn check_invariants(&self, inspection: &mut Inspection) {
             let Estimates(extra) = self;
-            audit.at_most("estimates of work", extra.len(), Lane::ALL.len() * audit.scale.clients);
+            inspection.at_most(
+                "estimates of work",
+                extra.len(),
+                Lane::ALL.len() * inspection.scale.clients,
+            );
         }
     }
 }

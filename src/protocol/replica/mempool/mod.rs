@@ -271,15 +271,15 @@ impl Mempool {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Mempool {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Mempool {
-                audited: pool, scheduler, estimates, delay, congestion_window, offers;
+    impl Invariants for Mempool {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Mempool {
+                nested: pool, scheduler, estimates, delay, congestion_window, offers;
                 fixed: executed_at;
             });
         }

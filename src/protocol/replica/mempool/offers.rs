@@ -115,14 +115,14 @@ fn is_first_open(key: ItemKey, replica: &Observation<'_>) -> bool {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Offers {
-        fn audit(&self, _: &mut Audit) {
-            fields!(audit, self => Offers {
+    impl Invariants for Offers {
+        fn check_invariants(&self, _: &mut Inspection) {
+            fields!(inspection, self => Offers {
                 fixed: due, last, repeats_before, forwarded;
             });
         }

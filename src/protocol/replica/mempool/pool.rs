@@ -587,57 +587,62 @@ fn lowest_key(client: ClientId, session: SessionId) -> ItemKey {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Pool {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Pool {
+    impl Invariants for Pool {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Pool {
                 counted: queues, ready, held_back, arrived;
                 fixed: next, bytes, unproposed_bytes, unproposed, max_bytes_each;
             });
-            let requesters = 2 * audit.scale.replicas + Lane::ALL.len() * audit.scale.clients;
-            audit.at_most("queues of requests", queues.len(), requesters);
-            queues.audit(audit);
+            let requesters =
+                2 * inspection.scale.replicas + Lane::ALL.len() * inspection.scale.clients;
+            inspection.at_most("queues of requests", queues.len(), requesters);
+            queues.check_invariants(inspection);
 
             let sum = |of: fn(&Queue) -> usize| queues.values().map(of).sum::<usize>();
-            audit.recounted("the pool's bytes", *bytes, sum(|queue| queue.bytes));
-            audit.recounted(
+            inspection.recounted("the pool's bytes", *bytes, sum(|queue| queue.bytes));
+            inspection.recounted(
                 "the pool's unproposed bytes",
                 *unproposed_bytes,
                 sum(|queue| queue.unproposed_bytes),
             );
-            audit.recounted(
+            inspection.recounted(
                 "the pool's unproposed items",
                 *unproposed,
                 sum(|queue| queue.unproposed.len()),
             );
             let arrivals = queues.values().flat_map(|queue| queue.arrived.clone());
-            audit.recounted("the order of arrival", arrived, &arrivals.collect());
+            inspection.recounted("the order of arrival", arrived, &arrivals.collect());
             let with_unproposed = queues
                 .iter()
                 .filter(|(_, queue)| !queue.unproposed.is_empty())
                 .map(|(requester, _)| *requester);
-            audit.recounted("the ready requesters", ready, &with_unproposed.collect());
+            inspection.recounted("the ready requesters", ready, &with_unproposed.collect());
             let are_ready = held_back.keys().all(|requester| ready.contains(requester));
-            audit.holds("only ready requesters are held back", are_ready);
+            inspection.holds("only ready requesters are held back", are_ready);
         }
     }
 
-    impl Audited for Queue {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Queue {
+    impl Invariants for Queue {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Queue {
                 counted: items, arrived, unproposed, rooms;
                 fixed: bytes, unproposed_bytes, proposed_operations, timers_from;
             });
-            audit.holds("each queue has an item", !items.is_empty());
-            audit.at_most("rooms of a queue", rooms.len(), audit.scale.replicas + 1);
+            inspection.holds("each queue has an item", !items.is_empty());
+            inspection.at_most("rooms of a queue", rooms.len(), inspection.scale.replicas + 1);
             for (room, used) in rooms {
-                audit.at_most("items in a room", used.items, 4 * audit.scale.client_window);
+                inspection.at_most(
+                    "items in a room",
+                    used.items,
+                    4 * inspection.scale.client_window,
+                );
                 let sizes = items.values().filter(|item| item.room == *room).map(|item| item.bytes);
-                audit.recounted(
+                inspection.recounted(
                     "the use of a room",
                     (used.items, used.bytes),
                     (sizes.clone().count(), sizes.sum()),
@@ -646,17 +651,21 @@ mod audit {
 
             let all = items.iter().map(|(key, item)| (item.arrival, *key));
             let open = all.clone().filter(|(_, key)| !items[key].proposed);
-            audit.recounted("a queue's order of arrival", arrived, &all.collect());
-            audit.recounted("a queue's unproposed items", unproposed, &open.collect());
+            inspection.recounted("a queue's order of arrival", arrived, &all.collect());
+            inspection.recounted("a queue's unproposed items", unproposed, &open.collect());
             let (proposed, open): (Vec<_>, Vec<_>) = items.values().partition(|item| item.proposed);
-            audit.recounted("a queue's bytes", *bytes, items.values().map(|item| item.bytes).sum());
-            audit.recounted(
+            inspection.recounted(
+                "a queue's bytes",
+                *bytes,
+                items.values().map(|item| item.bytes).sum(),
+            );
+            inspection.recounted(
                 "a queue's unproposed bytes",
                 *unproposed_bytes,
                 open.iter().map(|item| item.bytes).sum(),
             );
             let operations = proposed.iter().map(|pending| pending.item.operations()).sum();
-            audit.recounted("a queue's proposed operations", *proposed_operations, operations);
+            inspection.recounted("a queue's proposed operations", *proposed_operations, operations);
         }
     }
 }

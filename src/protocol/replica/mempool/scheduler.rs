@@ -346,20 +346,20 @@ impl ClientTurns {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Scheduler {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Scheduler {
+    impl Invariants for Scheduler {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Scheduler {
                 counted: parties, clients;
                 single: turn, last_turn, activity;
             });
             // The clients of a party count on their own once they are revoked.
-            audit.at_most("turns of parties", parties.len(), 2 * audit.scale.clients);
-            audit.at_most("turns of clients", clients.len(), audit.scale.clients);
+            inspection.at_most("turns of parties", parties.len(), 2 * inspection.scale.clients);
+            inspection.at_most("turns of clients", clients.len(), inspection.scale.clients);
         }
     }
 }

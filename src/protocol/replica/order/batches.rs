@@ -104,17 +104,17 @@ impl Replica {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Batches {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Batches {
+    impl Invariants for Batches {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Batches {
                 counted: batches;
             });
-            audit.at_most("batches", batches.len(), 3 * audit.scale.window);
+            inspection.at_most("batches", batches.len(), 3 * inspection.scale.window);
         }
     }
 }

@@ -166,34 +166,35 @@ impl BatchState {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
     use quorate_core::types::View;
 
     impl Proposals {
-        pub(crate) fn audit_view(&self, view: View, stable: Seq, audit: &mut Audit) {
+        pub(crate) fn check_view(&self, view: View, stable: Seq, inspection: &mut Inspection) {
             let pending = self.pending.iter().map(|(seq, pending)| (seq, &pending.proposal));
             for (seq, proposal) in pending.chain(&self.rejected) {
                 let is_current =
                     proposal.body.view == view && proposal.body.seq == *seq && *seq > stable;
-                audit.holds("unaccepted proposals are of the current view and window", is_current);
+                inspection
+                    .holds("unaccepted proposals are of the current view and window", is_current);
             }
         }
     }
 
-    impl Audited for Proposals {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Proposals {
+    impl Invariants for Proposals {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Proposals {
                 counted: pending, rejected, accepted, conflicts_shown;
                 fixed: missing_batches_since, inherited_at;
             });
-            let window = audit.scale.window;
-            audit.at_most("pending proposals", pending.len(), window);
-            audit.at_most("rejected proposals", rejected.len(), window);
-            audit.at_most("times of proposals", accepted.len(), window);
-            audit.at_most("conflicts that were shown", conflicts_shown.len(), window);
+            let window = inspection.scale.window;
+            inspection.at_most("pending proposals", pending.len(), window);
+            inspection.at_most("rejected proposals", rejected.len(), window);
+            inspection.at_most("times of proposals", accepted.len(), window);
+            inspection.at_most("conflicts that were shown", conflicts_shown.len(), window);
         }
     }
 }

@@ -306,18 +306,18 @@ impl Replica {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for CheckerTrust {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => CheckerTrust {
+    impl Invariants for CheckerTrust {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => CheckerTrust {
                 counted: distrusted, usual;
             });
-            audit.only_members("distrusted checkers", distrusted.keys());
-            audit.only_members("latencies of checkers", usual.keys());
+            inspection.only_members("distrusted checkers", distrusted.keys());
+            inspection.only_members("latencies of checkers", usual.keys());
         }
     }
 }

@@ -243,27 +243,27 @@ impl AgreedTimers {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for AgreedTimers {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => AgreedTimers {
+    impl Invariants for AgreedTimers {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => AgreedTimers {
                 counted: running, ends;
                 single: report;
                 fixed: window_end, had_room_at, measured, updated, heavy_batch_at, cleaned_at, followed, report_due,
                     first_ended_at;
             });
             // Those above `cleaned_at` still run in the state, which limits them.
-            audit.holds(
+            inspection.holds(
                 "stopped timers are forgotten",
                 running.len() <= (*cleaned_at).max(MIN_CLEANED),
             );
             let is_running =
                 |(end, id): &(Span, u64)| running.get(id).is_some_and(|(_, ends)| ends == end);
-            audit.holds("each end belongs to a measured timer", ends.iter().all(is_running));
+            inspection.holds("each end belongs to a measured timer", ends.iter().all(is_running));
         }
     }
 }

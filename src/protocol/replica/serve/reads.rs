@@ -415,40 +415,40 @@ fn reject_query(from: ClientProcess, query: &Query, out: &mut Effects) {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Reads {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Reads {
+    impl Invariants for Reads {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Reads {
                 counted: barriers, pending, usage;
-                audited: parked, streams;
+                nested: parked, streams;
                 fixed: bytes;
             });
             // A replica keeps one for each view that it enters while it is behind.
-            audit.at_most("read barriers", barriers.len(), 100);
-            audit.at_most("waiting reads", pending.len(), MAX_QUERIES);
-            audit.at_most("reads that wait for a change", parked.len(), MAX_PARKED);
-            audit.at_most("bytes of waiting reads", *bytes, MAX_QUERY_BYTES);
+            inspection.at_most("read barriers", barriers.len(), 100);
+            inspection.at_most("waiting reads", pending.len(), MAX_QUERIES);
+            inspection.at_most("reads that wait for a change", parked.len(), MAX_PARKED);
+            inspection.at_most("bytes of waiting reads", *bytes, MAX_QUERY_BYTES);
             let is_in_order = pending.iter().is_sorted_by_key(|query| query.barrier);
-            audit.holds("reads wait in the order of their barriers", is_in_order);
+            inspection.holds("reads wait in the order of their barriers", is_in_order);
 
             let mut actual = BTreeMap::<ClientId, (usize, usize)>::new();
             for waiting in pending.iter().chain(parked.all()) {
                 let (count, bytes) = actual.entry(waiting.from.client).or_default();
                 *count += 1;
                 *bytes += waiting.query.bytes();
-                audit.at_most("waiting reads of a client", *count, MAX_QUERIES_EACH);
-                audit.at_most(
+                inspection.at_most("waiting reads of a client", *count, MAX_QUERIES_EACH);
+                inspection.at_most(
                     "bytes of a client's waiting reads",
                     *bytes,
-                    audit.scale.bundle_bytes,
+                    inspection.scale.bundle_bytes,
                 );
             }
-            audit.recounted("the waiting reads of the clients", usage, &actual);
-            audit.recounted(
+            inspection.recounted("the waiting reads of the clients", usage, &actual);
+            inspection.recounted(
                 "the bytes of waiting reads",
                 *bytes,
                 actual.values().map(|(_, bytes)| bytes).sum(),

@@ -397,16 +397,16 @@ fn fill_page(empty: Page, changes: Option<&TopicChanges>, is_carrier: bool) -> P
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Streams {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Streams {
+    impl Invariants for Streams {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Streams {
                 counted: all, usage, rates, delayed;
-                audited: index;
+                nested: index;
                 fixed: total;
             });
             let mut actual = BTreeMap::<ClientId, Usage>::new();
@@ -414,24 +414,25 @@ mod audit {
                 let used = actual.entry(process.client).or_default();
                 used.streams += 1;
                 used.bytes += wire::size(&stream.topic);
-                audit.at_most("streams of a client", used.streams, LIMIT_EACH.streams);
-                audit.at_most("bytes of a client's topics", used.bytes, LIMIT_EACH.bytes);
+                inspection.at_most("streams of a client", used.streams, LIMIT_EACH.streams);
+                inspection.at_most("bytes of a client's topics", used.bytes, LIMIT_EACH.bytes);
             }
-            audit.at_most("streams", all.len(), LIMIT.streams);
-            audit.holds("the usage of each client is that of its streams", *usage == actual);
-            audit.recounted("the number of streams", total.streams, all.len());
-            audit.recounted(
+            inspection.at_most("streams", all.len(), LIMIT.streams);
+            inspection.holds("the usage of each client is that of its streams", *usage == actual);
+            inspection.recounted("the number of streams", total.streams, all.len());
+            inspection.recounted(
                 "the bytes of topics",
                 total.bytes,
                 actual.values().map(|used| used.bytes).sum(),
             );
-            audit.recounted("the streams in the index", index.len(), all.len());
+            inspection.recounted("the streams in the index", index.len(), all.len());
             let have_streams = rates.keys().all(|client| actual.contains_key(client));
-            audit.holds("only clients with streams have a rate", have_streams);
+            inspection.holds("only clients with streams have a rate", have_streams);
             let has_turn = |(turn, key): &(Instant, StreamKey)| {
                 all.get(key).is_some_and(|stream| stream.turn == Some(*turn))
             };
-            audit.holds("each delayed stream waits for that turn", delayed.iter().all(has_turn));
+            inspection
+                .holds("each delayed stream waits for that turn", delayed.iter().all(has_turn));
         }
     }
 }

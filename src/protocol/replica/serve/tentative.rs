@@ -243,23 +243,23 @@ impl Tentative {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Tentative {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Tentative {
+    impl Invariants for Tentative {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Tentative {
                 counted: place;
                 fixed: is_distant, load, counted_through;
             });
             if let Place::Here(shadow) = place {
                 // An interval is at most a window, and the shadow runs at most another one ahead.
-                audit.at_most(
+                inspection.at_most(
                     "batches of the shadow",
                     shadow.chains.len(),
-                    2 * audit.scale.window + 1,
+                    2 * inspection.scale.window + 1,
                 );
             }
         }

@@ -184,10 +184,10 @@ fn find(mut tree: &Subtree, key: &[u8]) -> Option<WatchId> {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
     impl<T> Watches<T> {
         pub(in crate::serve) fn all(&self) -> impl Iterator<Item = &T> {
@@ -200,15 +200,15 @@ mod audit {
     }
 
     /// The owner limits the number of watches.
-    impl<T> Audited for Watches<T> {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Watches {
+    impl<T> Invariants for Watches<T> {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Watches {
                 counted: idle, index, woken;
                 fixed: added;
             });
             let ranges = idle.values().map(|(_, ranges)| ranges.len()).sum();
-            audit.recounted("the number of watched ranges", count_nodes(index), ranges);
-            audit.at_most("woken watches", woken.len(), *added as usize);
+            inspection.recounted("the number of watched ranges", count_nodes(index), ranges);
+            inspection.at_most("woken watches", woken.len(), *added as usize);
         }
     }
 }

@@ -292,29 +292,29 @@ impl States {
 }
 
 #[cfg(any(test, feature = "testing"))]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for States {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => States {
+    impl Invariants for States {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => States {
                 counted: own, certificates, outputs;
-                audited: saved;
+                nested: saved;
                 single: last_certificate;
                 fixed: condition, fetched, epoch_start, epoch_end, window, stable, oldest_needed,
                     effort, replay_bytes, is_comparison_due;
             });
-            let checkpoints = audit.scale.checkpoints;
+            let checkpoints = inspection.scale.checkpoints;
             let hashed = self.hashed().count();
             let superseded = certificates.len().saturating_sub(1);
-            audit.at_most("superseded certificates", superseded, checkpoints);
+            inspection.at_most("superseded certificates", superseded, checkpoints);
             // The states since the previous stable checkpoint stay, for peers that still fetch one.
-            audit.at_most("own checkpoints", hashed, 2 * checkpoints);
-            audit.at_most("unhashed states", own.len() - hashed, checkpoints);
+            inspection.at_most("own checkpoints", hashed, 2 * checkpoints);
+            inspection.at_most("unhashed states", own.len() - hashed, checkpoints);
             // A replica that halts at its start leaves a few untaken.
-            audit.at_most("outputs about states", outputs.len(), checkpoints);
+            inspection.at_most("outputs about states", outputs.len(), checkpoints);
         }
     }
 

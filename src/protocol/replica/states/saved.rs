@@ -163,19 +163,19 @@ impl SavedStates {
 }
 
 #[cfg(any(test, feature = "testing"))]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for SavedStates {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => SavedStates {
+    impl Invariants for SavedStates {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => SavedStates {
                 counted: pending;
                 fixed: latest, certified, required;
             });
             // The last state of an epoch may wait behind one other.
-            audit.at_most("states that are being saved", pending.len(), 2);
+            inspection.at_most("states that are being saved", pending.len(), 2);
         }
     }
 }

@@ -5,8 +5,8 @@
 
 use super::{Output, Stage, States};
 use crate::Save;
-use quorate_core::audit::{Audit, Scale};
 use quorate_core::crypto::{PublicKey, SigningDomain};
+use quorate_core::invariants::{Inspection, Scale};
 use quorate_core::model::ModelSigner;
 use quorate_core::random::Random;
 use quorate_core::types::{Committee, Digest, ReplicaId, Seq};
@@ -239,7 +239,7 @@ impl Host {
             self.take_outputs();
         }
         self.disk.queue.extend(self.states.take_due_save(SAVING_LIMIT));
-        assert_eq!(Audit::of(&self.states, SCALE), Ok(()));
+        assert_eq!(Inspection::of(&self.states, SCALE), Ok(()));
         assert!(!self.states.is_stuck());
     }
 

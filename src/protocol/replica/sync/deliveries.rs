@@ -165,32 +165,32 @@ impl Deliveries {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Deliveries {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Deliveries {
+    impl Invariants for Deliveries {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Deliveries {
                 counted: recipients;
                 fixed: id;
             });
             // Learners get proposals too, and are no members.
-            audit.one_per_replica("recipients", recipients.len());
-            recipients.audit(audit);
+            inspection.one_per_replica("recipients", recipients.len());
+            recipients.check_invariants(inspection);
         }
     }
 
-    impl Audited for Recipient {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Recipient {
+    impl Invariants for Recipient {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Recipient {
                 counted: untaken;
                 fixed: status, marker, marked, taken, repeated, start_query, untaken_bytes,
                     is_beyond_window;
             });
-            audit.at_most("untaken batches", untaken.len(), 2 * audit.scale.window);
-            audit.recounted(
+            inspection.at_most("untaken batches", untaken.len(), 2 * inspection.scale.window);
+            inspection.recounted(
                 "the untaken bytes",
                 *untaken_bytes,
                 untaken.iter().map(|batch| batch.bytes).sum(),

@@ -49,20 +49,20 @@ impl UnsentEvidence {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
     use crate::watchdog::MAX_EVIDENCE;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for UnsentEvidence {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => UnsentEvidence {
+    impl Invariants for UnsentEvidence {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => UnsentEvidence {
                 counted: copies;
                 fixed: next_due;
             });
             let peers = copies.iter().map(|(peer, _)| peer);
-            audit.each_sender("unsent evidence for one peer", peers, MAX_EVIDENCE);
+            inspection.each_sender("unsent evidence for one peer", peers, MAX_EVIDENCE);
         }
     }
 }

@@ -324,38 +324,42 @@ impl Synchroniser {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Fetches {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Fetches {
+    impl Invariants for Fetches {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Fetches {
                 counted: missing;
                 fixed: due;
             });
-            audit.at_most("missing batches and proposals", missing.len(), 3 * audit.scale.window);
-            missing.audit(audit);
+            inspection.at_most(
+                "missing batches and proposals",
+                missing.len(),
+                3 * inspection.scale.window,
+            );
+            missing.check_invariants(inspection);
         }
     }
 
-    impl Audited for Search {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Search {
-                audited: whereabouts, attempts;
+    impl Invariants for Search {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Search {
+                nested: whereabouts, attempts;
                 fixed: since;
             });
         }
     }
 
-    impl Audited for Whereabouts {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Whereabouts {
+    impl Invariants for Whereabouts {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Whereabouts {
                 counted: voters;
                 fixed: seq, primary;
             });
-            audit.only_members("possible sources", voters);
+            inspection.only_members("possible sources", voters);
         }
     }
 }

@@ -244,21 +244,21 @@ impl LentStates {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for LentStates {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => LentStates {
+    impl Invariants for LentStates {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => LentStates {
                 counted: loans, returned;
             });
             let to_peers =
                 loans.keys().filter(|borrower| matches!(borrower, Borrower::Peer(_))).count();
-            audit.one_per_replica("states lent to peers", to_peers);
-            audit.at_most("states lent to clients", loans.len() - to_peers, MAX_CLIENT_STATES);
-            audit.at_most("returned states", returned.len(), 0);
+            inspection.one_per_replica("states lent to peers", to_peers);
+            inspection.at_most("states lent to clients", loans.len() - to_peers, MAX_CLIENT_STATES);
+            inspection.at_most("returned states", returned.len(), 0);
         }
     }
 }

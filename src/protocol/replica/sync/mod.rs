@@ -94,15 +94,15 @@ impl Synchroniser {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Synchroniser {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Synchroniser {
-                audited: peers, deliveries, evidence, sources, fetches, lent_states, transfer;
+    impl Invariants for Synchroniser {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Synchroniser {
+                nested: peers, deliveries, evidence, sources, fetches, lent_states, transfer;
             });
         }
     }

@@ -297,32 +297,32 @@ impl Peers {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Peers {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Peers {
+    impl Invariants for Peers {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Peers {
                 counted: peers;
                 fixed: created, status_due, view_fetch_due, view_changed;
             });
-            audit.one_per_replica("peers", peers.len());
-            peers.audit(audit);
+            inspection.one_per_replica("peers", peers.len());
+            peers.check_invariants(inspection);
         }
     }
 
-    impl Audited for Peer {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Peer {
+    impl Invariants for Peer {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Peer {
                 counted: latest;
                 single: status;
                 fixed: heard, is_disconnected, lag, helped,
                     epoch_proofs_sent, new_view_due;
             });
             let LatestVotes(by_kind) = latest;
-            audit.at_most("latest votes of a peer", by_kind.len(), 6);
+            inspection.at_most("latest votes of a peer", by_kind.len(), 6);
         }
     }
 }

@@ -425,40 +425,44 @@ impl Sources {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Sources {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Sources {
+    impl Invariants for Sources {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Sources {
                 counted: sources;
                 single: shares;
                 fixed: patience, members, charged, examined;
             });
-            audit.one_per_replica("sources", sources.len());
-            sources.audit(audit);
+            inspection.one_per_replica("sources", sources.len());
+            sources.check_invariants(inspection);
         }
     }
 
-    impl Audited for Source {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Source {
+    impl Invariants for Source {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Source {
                 counted: open;
                 fixed: expected_bytes, delivered_at, piece_at, proposal_at, response_time, remembered_until, proposed;
             });
             for kind in KINDS {
                 let alike = open.iter().filter(|request| request.download.kind() == kind);
-                audit.at_most("open downloads of a kind from a source", alike.count(), MAX_OPEN);
+                inspection.at_most(
+                    "open downloads of a kind from a source",
+                    alike.count(),
+                    MAX_OPEN,
+                );
             }
         }
     }
 
-    impl Audited for Attempts {
-        fn audit(&self, audit: &mut Audit) {
+    impl Invariants for Attempts {
+        fn check_invariants(&self, inspection: &mut Inspection) {
             let Attempts(by_source) = self;
-            audit.one_per_replica("sources that were tried", by_source.len());
+            inspection.one_per_replica("sources that were tried", by_source.len());
         }
     }
 }

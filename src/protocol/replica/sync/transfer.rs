@@ -295,18 +295,18 @@ impl Synchroniser {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Transfer {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Transfer {
+    impl Invariants for Transfer {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Transfer {
                 counted: excluded;
                 single: target, assembly, cuts;
             });
-            audit.one_per_replica("excluded sources", excluded.len());
+            inspection.one_per_replica("excluded sources", excluded.len());
         }
     }
 }

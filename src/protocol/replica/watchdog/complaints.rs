@@ -67,18 +67,18 @@ impl Complaints {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Complaints {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Complaints {
+    impl Invariants for Complaints {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Complaints {
                 counted: wanted;
                 fixed: id, reason;
             });
-            audit.only_members("complaints", wanted.keys());
+            inspection.only_members("complaints", wanted.keys());
         }
     }
 }

@@ -107,25 +107,25 @@ impl Accusations {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Accusations {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Accusations {
+    impl Invariants for Accusations {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Accusations {
                 counted: records;
                 single: epoch;
                 fixed: tolerates_faulty_primaries;
             });
-            audit.is_current("the committee for evidence", self.epoch.committee());
+            inspection.is_current("the committee for evidence", self.epoch.committee());
             for record in records {
-                audit.only_members("evidence", [&record.accused()]);
+                inspection.only_members("evidence", [&record.accused()]);
                 let alike = records.iter().filter(|other| is_same_accusation(record, other));
-                audit.at_most("records of one accusation", alike.count(), 1);
+                inspection.at_most("records of one accusation", alike.count(), 1);
             }
-            audit.at_most("records of evidence", records.len(), MAX_EVIDENCE);
+            inspection.at_most("records of evidence", records.len(), MAX_EVIDENCE);
         }
     }
 }

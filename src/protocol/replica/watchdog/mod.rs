@@ -430,15 +430,15 @@ fn is_window_full(replica: &Observation<'_>) -> bool {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Watchdog {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Watchdog {
-                audited: complaints, timeouts, accusations, terms;
+    impl Invariants for Watchdog {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Watchdog {
+                nested: complaints, timeouts, accusations, terms;
                 fixed: own_lag, view, timed_from, last_progress, busy_until, excused_until,
                     empty_batches_owed, counted_until, is_stopping;
             });

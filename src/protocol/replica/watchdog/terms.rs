@@ -74,18 +74,18 @@ impl Terms {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Terms {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Terms {
+    impl Invariants for Terms {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Terms {
                 counted: earlier;
                 fixed: longest, matched, busy, is_primary_alive;
             });
-            audit.one_per_replica("earlier terms", earlier.len());
+            inspection.one_per_replica("earlier terms", earlier.len());
         }
     }
 }

@@ -115,19 +115,19 @@ impl Timeouts {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Timeouts {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Timeouts {
+    impl Invariants for Timeouts {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Timeouts {
                 counted: agreement, stalled;
                 fixed: settings, view_change, calm;
             });
-            audit.one_per_replica("stalled primaries", stalled.len());
-            audit.at_most("samples of the latency", agreement.0.len(), MAX_SAMPLES);
+            inspection.one_per_replica("stalled primaries", stalled.len());
+            inspection.at_most("samples of the latency", agreement.0.len(), MAX_SAMPLES);
         }
     }
 }

@@ -91,19 +91,19 @@ impl Carriers {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Carriers {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Carriers {
+    impl Invariants for Carriers {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Carriers {
                 counted: in_turn;
                 fixed: count, lag, counted_until;
             });
-            audit.each_sender("turns of one carrier", in_turn.iter(), 1);
-            audit.only_members("carriers", in_turn);
+            inspection.each_sender("turns of one carrier", in_turn.iter(), 1);
+            inspection.only_members("carriers", in_turn);
         }
     }
 }

@@ -37,14 +37,14 @@ impl Holdings {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Holdings {
-        fn audit(&self, audit: &mut Audit) {
+    impl Invariants for Holdings {
+        fn check_invariants(&self, inspection: &mut Inspection) {
             let Holdings(by_replica) = self;
-            by_replica.audit(audit);
+            by_replica.check_invariants(inspection);
         }
     }
 }

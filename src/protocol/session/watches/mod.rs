@@ -226,20 +226,20 @@ impl Watches {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Watches {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Watches {
+    impl Invariants for Watches {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Watches {
                 counted: open, awaiting_carriers;
-                audited: senders;
+                nested: senders;
                 fixed: next, reached;
             });
-            audit.at_most("watches", open.len(), MAX_WATCHES);
-            open.audit(audit);
+            inspection.at_most("watches", open.len(), MAX_WATCHES);
+            open.check_invariants(inspection);
             for replica in senders.committee.replicas() {
                 let held = open
                     .values()
@@ -247,11 +247,15 @@ mod audit {
                     .filter(|(of, _)| *of == replica)
                     .map(|(_, held)| held)
                     .sum();
-                audit.recounted("the holdings of a replica", senders.holdings.of(replica), held);
+                inspection.recounted(
+                    "the holdings of a replica",
+                    senders.holdings.of(replica),
+                    held,
+                );
             }
             let awaiting =
                 open.iter().filter(|(_, watch)| watch.awaits_carriers()).map(|(id, _)| *id);
-            audit.recounted(
+            inspection.recounted(
                 "the watches that await carriers",
                 awaiting_carriers,
                 &awaiting.collect(),
@@ -259,13 +263,13 @@ mod audit {
         }
     }
 
-    impl Audited for Senders {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Senders {
-                audited: carriers, holdings;
+    impl Invariants for Senders {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Senders {
+                nested: carriers, holdings;
                 fixed: committee;
             });
-            audit.is_current("the committee for watches", *committee);
+            inspection.is_current("the committee for watches", *committee);
         }
     }
 }

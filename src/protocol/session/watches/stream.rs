@@ -121,10 +121,10 @@ impl Stream {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
     impl Stream {
         /// The last event may exceed the credit (RD-12).
@@ -133,15 +133,15 @@ mod audit {
         }
     }
 
-    impl Audited for Stream {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Stream {
+    impl Invariants for Stream {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Stream {
                 counted: claims;
                 fixed: restarts, held, end, spent, limit, is_refused;
             });
             let cost = claims.iter().map(|claim| claim.abridged.cost()).sum();
-            audit.recounted("the credit that a stream holds", *held, cost);
-            audit.at_most(
+            inspection.recounted("the credit that a stream holds", *held, cost);
+            inspection.at_most(
                 "spare claims",
                 claims.capacity(),
                 2 * MAX_SPARE_CLAIMS + 8 * claims.len(),

@@ -255,35 +255,39 @@ impl Watch {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Watch {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Watch {
+    impl Invariants for Watch {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Watch {
                 counted: streams, ready;
                 single: topic;
                 fixed: number, credit, restarts, accepted, ready_cost, taken, is_refused,
                     awaits_carriers, grants_due;
             });
-            audit.only_members("streams of a watch", streams.keys());
+            inspection.only_members("streams of a watch", streams.keys());
             for stream in streams.values() {
-                stream.audit(audit);
-                audit.at_most(
+                stream.check_invariants(inspection);
+                inspection.at_most(
                     "credit in a stream's events",
                     stream.held_before_last() as usize,
                     3 * *credit as usize,
                 );
             }
-            audit.recounted(
+            inspection.recounted(
                 "the cost of ready events",
                 *ready_cost,
                 ready.iter().map(|event| StreamedEvent::cost_of(event)).sum(),
             );
             let last = ready.last().map_or(0, |event| StreamedEvent::cost_of(event));
-            audit.at_most("credit in ready events", (ready_cost - last) as usize, *credit as usize);
+            inspection.at_most(
+                "credit in ready events",
+                (ready_cost - last) as usize,
+                *credit as usize,
+            );
         }
     }
 }

@@ -234,18 +234,18 @@ impl Server {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Pool {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Pool {
+    impl Invariants for Pool {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Pool {
                 counted: queue;
                 single: filled;
             });
-            queue.lock().audit(audit);
+            queue.lock().check_invariants(inspection);
         }
     }
 }

@@ -162,24 +162,28 @@ impl Queue {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Queue {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Queue {
+    impl Invariants for Queue {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Queue {
                 counted: lines, turns, parts;
                 fixed: backlog, was_last_job_a_part;
             });
             let of_parts = cost_of_signatures(parts.iter().map(BatchPart::items).sum());
             let waiting = lines.values().flat_map(|line| &line.waiting);
             let work = waiting.fold(of_parts, |sum, (place, _)| sum.plus(place.weight.work));
-            audit.recounted("the backlog of the signature pool", *backlog, work);
+            inspection.recounted("the backlog of the signature pool", *backlog, work);
 
             let without_job = lines.values().filter(|line| line.in_job.is_empty()).count();
-            audit.recounted("the turns in the signature pool", turns.iter().count(), without_job);
+            inspection.recounted(
+                "the turns in the signature pool",
+                turns.iter().count(),
+                without_job,
+            );
         }
     }
 }

@@ -492,14 +492,14 @@ impl Drop for Log {
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Audited for Log {
-        fn audit(&self, audit: &mut Audit) {
-            fields!(audit, self => Log {
+    impl Invariants for Log {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Log {
                 counted: closed, open;
                 // They grow with the records since the stable checkpoint, which the checker bounds.
                 single: segments, housekeeper, key_file, active, batches, promises, failure;
@@ -507,7 +507,7 @@ mod audit {
             });
             if !self.is_awaited {
                 let deferred = closed.iter().chain([open]).map(|frame| frame.bytes.len()).sum();
-                audit.at_most("bytes of deferred records", deferred, MAX_DEFERRED_BYTES);
+                inspection.at_most("bytes of deferred records", deferred, MAX_DEFERRED_BYTES);
             }
         }
     }

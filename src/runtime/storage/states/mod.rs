@@ -690,31 +690,31 @@ fn remove_deltas(
 }
 
 #[cfg(feature = "testing")]
-mod audit {
+mod invariants {
     use super::*;
-    use quorate_core::audit::{Audit, Audited};
     use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
     /// What was counted transaction by transaction must be what a start would count.
-    impl Audited for States {
-        fn audit(&self, audit: &mut Audit) {
+    impl Invariants for States {
+        fn check_invariants(&self, inspection: &mut Inspection) {
             let Some(database) = self.database.as_ref().filter(|_| !self.is_stale) else { return };
             let transaction = database.begin_read().map_err(StoreError::from);
             let Ok(Loaded { stored: found, has_damaged_state, .. }) =
                 transaction.and_then(|transaction| read_all(&transaction, &self.packs, Cores::ONE))
             else {
-                return audit.holds("the stored states can be read", false);
+                return inspection.holds("the stored states can be read", false);
             };
-            audit.holds("the stored states are intact", !has_damaged_state);
-            fields!(audit, &self.stored => Stored {
+            inspection.holds("the stored states are intact", !has_damaged_state);
+            fields!(inspection, &self.stored => Stored {
                 counted: trees, deltas, values;
                 single: rewrite;
                 fixed: snapshot;
             });
-            audit.recounted("the checkpoint of the snapshot", *snapshot, found.snapshot);
-            audit.recounted("the stored states", digests(trees), digests(&found.trees));
-            audit.recounted("the deltas", sizes(deltas), sizes(&found.deltas));
-            values.compare(&found.values, audit);
+            inspection.recounted("the checkpoint of the snapshot", *snapshot, found.snapshot);
+            inspection.recounted("the stored states", digests(trees), digests(&found.trees));
+            inspection.recounted("the deltas", sizes(deltas), sizes(&found.deltas));
+            values.compare(&found.values, inspection);
         }
     }
 

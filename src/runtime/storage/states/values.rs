@@ -272,7 +272,11 @@ impl Values {
 #[cfg(feature = "testing")]
 impl Values {
     /// Compares these counts with those that were just read from the database.
-    pub(super) fn compare(&self, found: &Values, audit: &mut quorate_core::audit::Audit) {
+    pub(super) fn compare(
+        &self,
+        found: &Values,
+        inspection: &mut quorate_core::invariants::Inspection,
+    ) {
         let places = |values: &Values| -> BTreeMap<_, _> {
             values
                 .places
@@ -287,15 +291,15 @@ impl Values {
                 .map(|(number, pack)| (*number, pack.bytes, pack.live_bytes))
                 .collect()
         };
-        audit.recounted("the places of large values", places(self), places(found));
-        audit.recounted("the packs of large values", packs(self), packs(found));
+        inspection.recounted("the places of large values", places(self), places(found));
+        inspection.recounted("the packs of large values", packs(self), packs(found));
         let live: u64 = found.packs.values().map(|pack| pack.live_bytes).sum();
         let all: u64 = found.packs.values().map(|pack| pack.bytes).sum();
-        audit.at_most(
+        inspection.at_most(
             "dead bytes in packs",
             (all - live) as usize,
             (live / LIVE_PER_DEAD) as usize,
         );
-        audit.at_most("bytes of an unwritten pack", self.content.len(), 0);
+        inspection.at_most("bytes of an unwritten pack", self.content.len(), 0);
     }
 }

@@ -119,7 +119,7 @@ impl Checker {
     /// Records a message that reaches a client, if it may count.
     pub fn record_delivery(&mut self, client: ClientProcess, from: ReplicaId, message: &ToClient) {
         let known = self.traffic.inboxes.entry(client).or_default().epoch;
-        if !self.is_member(known, from) || self.audit(known, message).is_err() {
+        if !self.is_member(known, from) || self.verify_signatures(known, message).is_err() {
             return;
         }
         let quorum = self.quorum(known);

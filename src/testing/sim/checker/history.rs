@@ -7,7 +7,7 @@ use crate::history as clients;
 use crate::history::Judgement;
 use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber};
 use quorate_core::wire::Blob;
-use quorate_kv::audit::Bookkeeping;
+use quorate_kv::invariants::Bookkeeping;
 use quorate_kv::{Action, KeyValue, KvOperation, KvResult, Range, StoreSummary, WatchQuery};
 use quorate_message::{ReceiptBody, ReplyOutcome, Signed, ToClient, VerifiedClientMessage};
 use quorate_receipt::Receipt as Receipted;
@@ -149,7 +149,7 @@ impl Checker {
         }
         // Without regard to the rights of any client.
         let data = RawSnapshot::new(replica.state().tree());
-        self.audit_component(id, &Bookkeeping(&data));
+        self.inspect_component(id, &Bookkeeping(&data));
         let content = KeyValue.query(ClientId(0), &operation, &data);
         self.compare_content(id, seq, &content);
         let summary = StoreSummary::of(&data);
@@ -481,7 +481,7 @@ impl Checker {
             && members.iter().all(|id| self.is_member(epoch, *id) && (may_lie(id) || said(id)));
         let are_signed = certificate.endorsements().iter().all(|member| {
             let body = certificate.body_of(member);
-            self.audit(epoch, &Signed { body, signature: member.signature }).is_ok()
+            self.verify_signatures(epoch, &Signed { body, signature: member.signature }).is_ok()
         });
         if !says_so || !are_enough || !are_signed {
             let problem =
@@ -545,7 +545,7 @@ impl Checker {
     /// Checks a replica's whole data at the end of a run.
     pub fn inspect_last(&mut self, id: ReplicaId, replica: &Replica) {
         if self.roster.honest.contains(&id) {
-            self.audit_component(id, replica);
+            self.inspect_component(id, replica);
             self.check_content(id, replica);
         }
     }

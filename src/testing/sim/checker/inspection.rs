@@ -8,9 +8,9 @@ use quorate_message::Parameters;
 use quorate_replica::{Now, Participation, Replica};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An audit recounts everything, so it follows only one in this many inputs. Most leaks and wrong
+/// An inspection recounts everything, so it follows only one in this many inputs. Most leaks and wrong
 /// counts last.
-const AUDIT_EVERY: u64 = 13;
+const INSPECTION_EVERY: u64 = 13;
 
 /// State of a replica as seen from outside.
 #[derive(Clone, Copy, Debug, Default)]
@@ -75,8 +75,8 @@ impl Checker {
             self.check_restored_view(id, observation.view);
         }
         self.inspections.count += 1;
-        if self.inspections.count.is_multiple_of(AUDIT_EVERY) {
-            self.audit_component(id, replica);
+        if self.inspections.count.is_multiple_of(INSPECTION_EVERY) {
+            self.inspect_component(id, replica);
             self.check_reported_split(replica);
         }
         let executed = observation.executed;
@@ -86,7 +86,9 @@ impl Checker {
             self.check_start_answers(id);
         }
         let may_lower_barrier = !before.may_vote || before.is_content != is_content;
-        if may_vote && (may_lower_barrier || self.inspections.count.is_multiple_of(AUDIT_EVERY)) {
+        if may_vote
+            && (may_lower_barrier || self.inspections.count.is_multiple_of(INSPECTION_EVERY))
+        {
             self.check_read_barrier(id, replica);
         }
         if may_vote && replica.is_active() {

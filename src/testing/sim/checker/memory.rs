@@ -2,7 +2,7 @@
 //! `docs/spec/costs.md` (LI-1).
 
 use super::{Checker, Invariant};
-use quorate_core::audit::{Audit, Audited};
+use quorate_core::invariants::{Inspection, Invariants};
 use quorate_core::types::{ClientId, ClientProcess, Instant, ReplicaId, Span};
 use quorate_driver::{QueueLimits, Source};
 use quorate_link::Room;
@@ -113,8 +113,8 @@ impl Checker {
     }
 
     /// Lets a replica, a client or a part of one check its memory and its bookkeeping.
-    pub fn audit_component(&mut self, name: impl Debug, component: &impl Audited) {
-        let outcome = Audit::of(component, self.replay.members.scale());
+    pub fn inspect_component(&mut self, name: impl Debug, component: &impl Invariants) {
+        let outcome = Inspection::of(component, self.replay.members.scale());
         self.require(Invariant::Bounds, outcome.map_err(|problem| format!("{name:?} {problem}")));
     }
 }

@@ -9,13 +9,13 @@ use quorate_message::{
 };
 
 /// Finds a signature that is invalid in an epoch, or whose signer lacks the role.
-struct Audit<'a> {
+struct SignatureCheck<'a> {
     checker: &'a Checker,
     epoch: Epoch,
     verdict: Result<(), String>,
 }
 
-impl Visitor for Audit<'_> {
+impl Visitor for SignatureCheck<'_> {
     fn signed<T: Statement>(&mut self, signed: &mut Signed<T>, _: bool) -> bool {
         let checker = self.checker;
         let epoch = self.epoch;
@@ -55,16 +55,20 @@ impl Visitor for Audit<'_> {
 impl Checker {
     /// Verifies all signatures in a message. Passes those of epochs that only faulty replicas have
     /// begun.
-    pub(super) fn audit(&self, epoch: Epoch, message: &(impl Visit + Clone)) -> Result<(), String> {
-        let mut audit = Audit { checker: self, epoch, verdict: Ok(()) };
+    pub(super) fn verify_signatures(
+        &self,
+        epoch: Epoch,
+        message: &(impl Visit + Clone),
+    ) -> Result<(), String> {
+        let mut check = SignatureCheck { checker: self, epoch, verdict: Ok(()) };
         if self.epochs.known.contains_key(&epoch) {
-            message.clone().visit(&mut audit);
+            message.clone().visit(&mut check);
         }
-        audit.verdict
+        check.verdict
     }
 
     /// Verifies the epoch proofs that follow an epoch, in order (EP-8).
-    fn audit_epoch_proofs(&self, after: Epoch, epoch_proofs: &[EpochProof]) -> Result<(), String> {
+    fn verify_epoch_proofs(&self, after: Epoch, epoch_proofs: &[EpochProof]) -> Result<(), String> {
         let new = epoch_proofs
             .iter()
             .skip_while(|epoch_proof| epoch_proof.certificate.seq().0 <= self.start_of(after));
@@ -73,24 +77,24 @@ impl Checker {
         epochs.zip(new).try_for_each(|(epoch, epoch_proof)| {
             let claim = ledger::checkpoint_claim(epoch, &epoch_proof.certificate);
             self.validate_claim(&claim, self.quorum(epoch))?;
-            self.audit(epoch, epoch_proof)
+            self.verify_signatures(epoch, epoch_proof)
         })
     }
 
     /// Checks a message that passed a replica's verifier. Its batch is checked once it is accepted.
     pub fn check_verified(&mut self, id: ReplicaId, epoch: Epoch, message: &PeerMessage) {
         let verdict = match message {
-            PeerMessage::Propose(proposal, _) => self.audit(epoch, proposal),
-            PeerMessage::Decided(certificate, _) => self.audit(epoch, certificate),
+            PeerMessage::Propose(proposal, _) => self.verify_signatures(epoch, proposal),
+            PeerMessage::Decided(certificate, _) => self.verify_signatures(epoch, certificate),
             PeerMessage::Batch(_) => Ok(()),
-            PeerMessage::EpochProofs(epoch_proofs) => self.audit_epoch_proofs(epoch, epoch_proofs),
+            PeerMessage::EpochProofs(epoch_proofs) => self.verify_epoch_proofs(epoch, epoch_proofs),
             // Only the outer signatures count: the bodies of a faulty replica may break any rule.
             PeerMessage::Evidence(evidence) => {
                 let is_valid =
                     !self.epochs.known.contains_key(&epoch) || self.proves_fault(epoch, evidence);
                 if is_valid { Ok(()) } else { Err("it proves no fault".to_string()) }
             }
-            message => self.audit(epoch, message),
+            message => self.verify_signatures(epoch, message),
         };
         let verdict = verdict.map_err(|why| format!("{id:?} verified {message:?}, but {why}"));
         self.require(Invariant::Certificates, verdict);
@@ -99,9 +103,9 @@ impl Checker {
     /// Checks a message that a client did not reject. `known` was its latest epoch before.
     pub fn check_accepted(&mut self, client: ClientId, known: Epoch, message: &ToClient) {
         let verdict = match message {
-            ToClient::EpochProofs(epoch_proofs) => self.audit_epoch_proofs(known, epoch_proofs),
+            ToClient::EpochProofs(epoch_proofs) => self.verify_epoch_proofs(known, epoch_proofs),
             ToClient::Receipt(epoch, _) | ToClient::Confirmed(epoch, _) => {
-                self.audit(*epoch, message)
+                self.verify_signatures(*epoch, message)
             }
             ToClient::Reply(_)
             | ToClient::Tentative(..)

@@ -98,7 +98,7 @@ impl Checker {
                 }
             }
         }
-        self.audit(epoch, batch)
+        self.verify_signatures(epoch, batch)
     }
 
     fn validate_request(&self, request: &Signed<Request>) -> Result<(), String> {

@@ -28,8 +28,8 @@ use std::sync::Arc;
 /// A value of this size is stored apart from its key, in a pack.
 const PACKED_VALUE_BYTES: usize = 1 << 10;
 
-/// A session is audited in one of this many steps.
-const AUDIT_EVERY: u64 = 4;
+/// A session is inspected in one of this many steps.
+const INSPECTION_EVERY: u64 = 4;
 
 /// Maximum open requests of a client.
 const MAX_PENDING: usize = 3;
@@ -439,8 +439,8 @@ impl World {
     pub(super) fn process_client_output(&mut self, index: usize) {
         let id = self.clients[index].id;
         self.checker.record_client_step(id, self.now, self.clients[index].session.epoch());
-        if self.steps.is_multiple_of(AUDIT_EVERY) {
-            self.checker.audit_component(id, &self.clients[index].session);
+        if self.steps.is_multiple_of(INSPECTION_EVERY) {
+            self.checker.inspect_component(id, &self.clients[index].session);
         }
         self.follow_watch(index);
         for (ticket, outcome) in self.clients[index].session.take_outcomes() {

@@ -24,8 +24,8 @@ use std::sync::Arc;
 /// Less work than this is added to the next step, which saves an event.
 const MIN_WORK: Span = Span::microseconds(300);
 
-/// Writes of states after which the storage is audited, per thousand.
-const AUDITED_WRITES: u64 = 250;
+/// Writes of states after which the storage is inspected, per thousand.
+const INSPECTIONED_WRITES: u64 = 250;
 
 /// Each is delayed on its own, before and during a job. So their jobs end in any order.
 const POOL_THREADS: u8 = 3;
@@ -423,10 +423,10 @@ impl World {
         node.disk.work(worker);
         if worker == Worker::States
             && node.disk_status == DiskStatus::Intact
-            && node.random.in_thousand(AUDITED_WRITES)
+            && node.random.in_thousand(INSPECTIONED_WRITES)
             && let Some(storage) = node.disk.readable_storage()
         {
-            self.checker.audit_component(node.id, storage);
+            self.checker.inspect_component(node.id, storage);
         }
         self.check_disk(host, RARELY);
         if worker == Worker::States {

@@ -224,7 +224,7 @@ impl World {
         let id = self.nodes[host].id;
         let limits = &self.plan.limits;
         let Some(process) = &self.nodes[host].running else { return };
-        self.checker.audit_component(id, &*process.server);
+        self.checker.inspect_component(id, &*process.server);
         self.checker.check_inbox(id, &process.server.inbox_sizes(), limits);
         self.checker.check_waiting_answers(id, &process.server.waiting_answers(), limits);
         for sizes in process.peers.values().flat_map(|outbox| outbox.sizes()) {

@@ -1,7 +1,7 @@
 //! At least one way to break each invariant.
 
 use super::*;
-use quorate_core::audit::{Audit, Audited};
+use quorate_core::invariants::{Inspection, Invariants};
 use quorate_kv::LeaseId;
 
 type Violate = fn(&mut Checker);
@@ -410,11 +410,15 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.judge_histories();
     }),
     ("a collection above its limit", Invariant::Bounds, |checker| {
-        let audit = |audit: &mut Audit| audit.at_most("slots", 9, audit.scale.window);
-        checker.audit_component(r(0), &Component(audit));
+        let inspection =
+            |inspection: &mut Inspection| inspection.at_most("slots", 9, inspection.scale.window);
+        checker.inspect_component(r(0), &Component(inspection));
     }),
     ("a count that has drifted", Invariant::Bounds, |checker| {
-        checker.audit_component(r(0), &Component(|audit| audit.recounted("the bytes", 10, 9)));
+        checker.inspect_component(
+            r(0),
+            &Component(|inspection| inspection.recounted("the bytes", 10, 9)),
+        );
     }),
     ("a vote above the window", Invariant::Bounds, |checker| {
         for vote in &votes_in(Epoch::FIRST, &prepare(1, 0, 9, A)) {
@@ -470,11 +474,11 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
 ];
 
-/// A component with this audit.
-struct Component(fn(&mut Audit));
+/// A component with these invariants.
+struct Component(fn(&mut Inspection));
 
-impl Audited for Component {
-    fn audit(&self, audit: &mut Audit) {
-        self.0(audit);
+impl Invariants for Component {
+    fn check_invariants(&self, inspection: &mut Inspection) {
+        self.0(inspection);
     }
 }

@@ -6,16 +6,16 @@
 //! [`fields!`](crate::fields), so a new field does not compile until it is accounted for.
 //!
 //! A total hides the excess of one sender, because `f` liars may never reach it. And a count does not
-//! show an entry that has outlived its view, epoch or session. So audits also bound
-//! [each sender](Audit::each_sender), and look at the entries.
+//! show an entry that has outlived its view, epoch or session. So the checks also bound
+//! [each sender](Inspection::each_sender), and look at the entries.
 
 use crate::types::{Committee, ReplicaId};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 /// A component that can check its own fields.
-pub trait Audited {
-    fn audit(&self, audit: &mut Audit);
+pub trait Invariants {
+    fn check_invariants(&self, inspection: &mut Inspection);
 }
 
 /// The numbers from which the limits follow. The simulator takes them from its own model.
@@ -36,20 +36,20 @@ pub struct Scale {
     pub bundle_bytes: usize,
 }
 
-/// Keeps the first problem that an audit finds.
-pub struct Audit {
+/// One check of a component and its parts. It keeps the first problem that is found.
+pub struct Inspection {
     pub scale: Scale,
     /// Those of the current epoch. The outermost component sets them.
     pub members: Option<Committee>,
     problem: Option<String>,
 }
 
-impl Audit {
-    /// Audits a component. Returns the first problem.
-    pub fn of(component: &impl Audited, scale: Scale) -> Result<(), String> {
-        let mut audit = Audit { scale, members: None, problem: None };
-        component.audit(&mut audit);
-        audit.problem.map_or(Ok(()), Err)
+impl Inspection {
+    /// Checks a component, and returns the first problem.
+    pub fn of(component: &impl Invariants, scale: Scale) -> Result<(), String> {
+        let mut inspection = Inspection { scale, members: None, problem: None };
+        component.check_invariants(&mut inspection);
+        inspection.problem.map_or(Ok(()), Err)
     }
 
     pub fn at_most(&mut self, what: &str, count: usize, limit: usize) {
@@ -108,18 +108,18 @@ impl Audit {
     }
 }
 
-impl<T: Audited> Audited for Option<T> {
-    fn audit(&self, audit: &mut Audit) {
+impl<T: Invariants> Invariants for Option<T> {
+    fn check_invariants(&self, inspection: &mut Inspection) {
         if let Some(component) = self {
-            component.audit(audit);
+            component.check_invariants(inspection);
         }
     }
 }
 
-impl<K, T: Audited> Audited for BTreeMap<K, T> {
-    fn audit(&self, audit: &mut Audit) {
+impl<K, T: Invariants> Invariants for BTreeMap<K, T> {
+    fn check_invariants(&self, inspection: &mut Inspection) {
         for component in self.values() {
-            component.audit(audit);
+            component.check_invariants(inspection);
         }
     }
 }
@@ -130,19 +130,19 @@ pub fn is_fixed<T: Copy>(_: &T) {}
 /// Takes a struct apart, and does not compile unless each field is in one of these groups:
 ///
 /// - `counted`: collections. They become variables, and the caller states their limits.
-/// - `audited`: components, which audit themselves.
+/// - `nested`: components, which check their own invariants.
 /// - `single`: one message, key or configuration, whose size the verifier or the caller limits.
 /// - `fixed`: values that own no memory.
 #[macro_export]
 macro_rules! fields {
-    ($audit:ident, $value:expr => $type:ident {
+    ($inspection:ident, $value:expr => $type:ident {
         $(counted: $($counted:ident),+;)?
-        $(audited: $($audited:ident),+;)?
+        $(nested: $($nested:ident),+;)?
         $(single: $($single:ident),+;)?
         $(fixed: $($fixed:ident),+;)?
     }) => {
-        let $type { $($($counted,)+)? $($($audited,)+)? $($($single: _,)+)? $($($fixed,)+)? } = $value;
-        $($($crate::audit::Audited::audit($audited, $audit);)+)?
-        $($($crate::audit::is_fixed($fixed);)+)?
+        let $type { $($($counted,)+)? $($($nested,)+)? $($($single: _,)+)? $($($fixed,)+)? } = $value;
+        $($($crate::invariants::Invariants::check_invariants($nested, $inspection);)+)?
+        $($($crate::invariants::is_fixed($fixed);)+)?
     };
 }

@@ -6,16 +6,16 @@
 use crate::consent::permanent;
 use crate::records::StoreSummary;
 use crate::{LeaseId, capacity, history, lease, usage};
-use quorate_core::audit::{Audit, Audited};
+use quorate_core::invariants::{Inspection, Invariants};
 use quorate_core::types::ClientId;
 use quorate_state::{KeyRange, RawSnapshot};
 use std::collections::BTreeMap;
 
-/// The data of the store, to be audited.
+/// The data of the store, to be inspected.
 pub struct Bookkeeping<'a>(pub &'a RawSnapshot<'a>);
 
-impl Audited for Bookkeeping<'_> {
-    fn audit(&self, audit: &mut Audit) {
+impl Invariants for Bookkeeping<'_> {
+    fn check_invariants(&self, inspection: &mut Inspection) {
         let snapshot = self.0;
         let mut bytes_by_client = BTreeMap::<ClientId, u64>::new();
         let mut keys_by_lease = BTreeMap::<LeaseId, Vec<_>>::new();
@@ -25,16 +25,26 @@ impl Audited for Bookkeeping<'_> {
             keys_by_lease.entry(record.lease).or_default().push((key, record));
         }
         keys_by_lease.remove(&LeaseId::NONE);
-        let leases_by_client = lease::audit(snapshot, keys_by_lease, audit);
-        let permanent_by_party = permanent::audit(snapshot, audit);
+        let leases_by_client = lease::check_invariants(snapshot, keys_by_lease, inspection);
+        let permanent_by_party = permanent::check_invariants(snapshot, inspection);
 
         let summary = StoreSummary::of(snapshot);
-        audit.recounted(
+        inspection.recounted(
             "the bytes of the data",
             summary.data_bytes,
             bytes_by_client.values().chain(permanent_by_party.values()).sum(),
         );
-        audit.recounted("the number of leases", summary.leases, leases_by_client.values().sum());
-        usage::audit(snapshot, bytes_by_client, leases_by_client, permanent_by_party, audit);
+        inspection.recounted(
+            "the number of leases",
+            summary.leases,
+            leases_by_client.values().sum(),
+        );
+        usage::check_invariants(
+            snapshot,
+            bytes_by_client,
+            leases_by_client,
+            permanent_by_party,
+            inspection,
+        );
     }
 }
