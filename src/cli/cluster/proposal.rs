@@ -1,6 +1,6 @@
 //! `quorate proposal`: the changes that wait for administrators, and their votes.
 
-use super::proposing::{print_proposal, with_carrier};
+use super::proposing::{print_proposal, with_submitter};
 use super::requests::confirm;
 use crate::audit::offline::{NO_CLUSTER_FILE, configuration};
 use crate::globals::Globals;
@@ -136,8 +136,8 @@ impl Command {
             Command::Submit { file, force } => {
                 let cluster = globals.config()?.cluster;
                 let signed = SignedProposal::load(&file, &cluster.id())?;
-                let report = with_carrier(globals, async |carrier| {
-                    Ok(carrier.submit(signed, force).await?)
+                let report = with_submitter(globals, async |submitter| {
+                    Ok(submitter.submit(signed, force).await?)
                 })?;
                 print_proposal(globals, &report, &cluster)
             }
@@ -171,7 +171,7 @@ impl Source {
                 )));
             }
             Some(id) => {
-                with_carrier(globals, async |carrier| Ok(Review::fetch(carrier, &id).await?))?
+                with_submitter(globals, async |submitter| Ok(Review::fetch(submitter, &id).await?))?
             }
         };
         Ok((file, review))
@@ -194,11 +194,11 @@ impl Voting {
             confirm(&review.report.text(&file), review.signed.proposal.digest(), "digest", digest)?;
         }
         let report = if self.source.id().is_some() {
-            with_carrier(globals, async |carrier| {
+            with_submitter(globals, async |submitter| {
                 for module in modules {
-                    module.upload_if_allowed(carrier.client).await?;
+                    module.upload_if_allowed(submitter.client).await?;
                 }
-                Ok(review.vote(carrier, &key, verdict, force).await?)
+                Ok(review.vote(submitter, &key, verdict, force).await?)
             })?
         } else {
             let signed = review.sign(&key, verdict)?;

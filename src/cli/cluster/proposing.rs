@@ -4,7 +4,7 @@ use crate::globals::Globals;
 use crate::{Failure, binary_name, files};
 use clap::Args;
 use quorate_admin::governance::{
-    AdminKey, Carrier, GovernanceError, Planner, Powers, ProposalReport, Proposer, PublicFile,
+    AdminKey, GovernanceError, Planner, Powers, ProposalReport, Proposer, PublicFile, Submitter,
     overview,
 };
 use quorate_config::ClusterFile;
@@ -83,13 +83,13 @@ impl Proposing {
         }
         let keys = admin_keys.iter().map(|path| AdminKey::load(path)).collect::<Result<_, _>>()?;
         let proposer = Proposer { keys, name, lifetime, force };
-        with_carrier(globals, async |carrier| {
-            let report = match (proposer.draft(carrier, plan).await, save) {
+        with_submitter(globals, async |submitter| {
+            let report = match (proposer.draft(submitter, plan).await, save) {
                 (Ok(signed), Some(path)) => {
                     files::write_new(&path, signed.to_text().as_bytes())?;
                     Ok(ProposalReport::new(&signed, None))
                 }
-                (Ok(signed), None) => carrier.open(signed).await,
+                (Ok(signed), None) => submitter.open(signed).await,
                 (Err(error), _) => Err(error),
             };
             let Ok(mut report) = report else { return Ok(report) };
@@ -97,21 +97,21 @@ impl Proposing {
             // The proposal exists now, so a failed query must not fail the command.
             if report.applied().is_none() {
                 report =
-                    report.with_consequences(Powers::fetch(carrier.client).await.ok().as_ref());
+                    report.with_consequences(Powers::fetch(submitter.client).await.ok().as_ref());
             }
-            report.warnings.extend(carrier.warn_of_outdated_clients(&report.proposal).await);
+            report.warnings.extend(submitter.warn_of_outdated_clients(&report.proposal).await);
             Ok(Ok(report))
         })
     }
 }
 
-pub fn with_carrier<T>(
+pub fn with_submitter<T>(
     globals: &Globals,
-    work: impl AsyncFnOnce(&Carrier<'_>) -> Result<T, Failure>,
+    work: impl AsyncFnOnce(&Submitter<'_>) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let config = &globals.config()?;
     let survey_timeout = globals.timeout();
-    globals.with_client(async |client| work(&Carrier { client, config, survey_timeout }).await)
+    globals.with_client(async |client| work(&Submitter { client, config, survey_timeout }).await)
 }
 
 pub fn query_overview(globals: &Globals) -> Result<Overview, Failure> {

@@ -1,6 +1,6 @@
 //! Tells the author of a service where two states differ that should be equal.
 
-use crate::namespace::{ACCOUNTS, DATA, SESSIONS, SYSTEM};
+use crate::namespace::{DATA, DEBTS, SESSIONS, SYSTEM};
 use crate::timers::TIMERS;
 use crate::{KeyRange, State};
 use quorate_core::types::{Digest, Seq};
@@ -50,7 +50,7 @@ impl StatePart {
             [DATA, key @ ..] => StatePart::Key(key.to_vec()),
             [SYSTEM, name @ ..] if name.starts_with(TIMERS) => StatePart::Timer,
             [SESSIONS, ..] => StatePart::Result,
-            [ACCOUNTS, ..] => StatePart::Work,
+            [DEBTS, ..] => StatePart::Work,
             _ => StatePart::Protocol,
         }
     }

@@ -8,11 +8,11 @@
 //! Everything here is deterministic: replicas that execute the same requests have the same state,
 //! byte for byte.
 
-mod accounts;
 mod base;
 pub mod clients;
 mod consortium;
 pub mod data;
+mod debts;
 mod denial;
 mod fingerprint;
 mod limits;
@@ -30,10 +30,10 @@ pub mod tree;
 pub mod versions;
 pub mod work;
 
-pub use accounts::Debt;
 pub use base::{Base, BaseError};
 pub use clients::{ClientKeys, ClientRecord, Owner};
 pub use data::{RawData, RawSnapshot, StoredValue};
+pub use debts::Debt;
 pub use denial::Denial;
 pub use fingerprint::{Fingerprint, StatePart};
 pub use limits::party_bytes;

@@ -35,9 +35,9 @@ mod trace;
 pub use super::limits::{Refusal, RequestLimits};
 pub use trace::{ExecutionStep, KeyWrite, StepCause};
 
-use super::accounts::Accounts;
 use super::clients::{self, ClientRecord, client_in, put_client};
 use super::data::TreeChange;
+use super::debts::Debts;
 use super::namespace::{SYSTEM, key_in};
 use super::reader::{Reader, Replies};
 use super::registry::{Registry, RegistryChanges};
@@ -144,7 +144,7 @@ pub struct State {
     service: Arc<dyn RawService>,
     limits: RequestLimits,
     tree: Tree,
-    accounts: Accounts,
+    debts: Debts,
     /// What the service has changed recently. Not part of the replicated state.
     changes: Vec<TreeChange>,
     /// The recent work. Not part of the replicated state.
@@ -204,13 +204,13 @@ impl State {
     }
 
     fn with_tree(service: Arc<dyn RawService>, limits: RequestLimits, tree: Tree) -> State {
-        let accounts = Accounts::load(&tree);
+        let debts = Debts::load(&tree);
         let changes = Vec::new();
         State {
             service,
             limits,
             tree,
-            accounts,
+            debts,
             changes,
             work: Work(0),
             cached: BTreeMap::new(),
@@ -572,7 +572,7 @@ impl State {
     ) -> Option<Blob> {
         let client = self.client(context.client)?;
         let mut registry =
-            Registry::new(&*self.service, &self.tree, context, self.accounts.retry_after(context));
+            Registry::new(&*self.service, &self.tree, context, self.debts.retry_after(context));
         let result = protocol(operation, &mut registry);
         let is_charged = registry.is_charged;
         self.adopt(registry.finish(), context.seq);
@@ -601,7 +601,7 @@ impl State {
 
     /// Moves debts and the ends of keys back with the agreed time (TM-6).
     pub fn set_time_back(&mut self, at: Moment, step: Span) {
-        self.accounts.set_time_back(&mut self.tree, step, at.seq);
+        self.debts.set_time_back(&mut self.tree, step, at.seq);
         self.with_registry(at, |registry| registry.set_time_back(step));
     }
 

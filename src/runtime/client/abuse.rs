@@ -100,16 +100,16 @@ pub(super) fn cost_of(bytes: u64, reads: usize) -> Span {
     MESSAGE_COST.plus(Span(bytes / BYTES_PER_MICROSECOND)).plus(Span(reads as u64))
 }
 
-struct Account {
+struct Allowance {
     /// The CPU time that the replica may still use.
     balance: Span,
     /// What it has cost since the last comparison.
     spent: Span,
 }
 
-impl Default for Account {
-    fn default() -> Account {
-        Account { balance: RESERVE, spent: Span::ZERO }
+impl Default for Allowance {
+    fn default() -> Allowance {
+        Allowance { balance: RESERVE, spent: Span::ZERO }
     }
 }
 
@@ -122,7 +122,7 @@ struct Suspension {
 /// What each replica has cost a client, and which ones are suspended.
 #[derive(Default)]
 pub(super) struct AbuseDetector {
-    accounts: BTreeMap<ReplicaId, Account>,
+    allowances: BTreeMap<ReplicaId, Allowance>,
     compared_at: Instant,
     /// The latest suspension of each replica. It is found by the key, because a successor may get
     /// the same number.
@@ -131,31 +131,32 @@ pub(super) struct AbuseDetector {
 
 impl AbuseDetector {
     pub(super) fn charge(&mut self, replica: ReplicaId, cost: Span) {
-        let account = self.accounts.entry(replica).or_default();
-        account.spent = account.spent.plus(cost);
+        let allowance = self.allowances.entry(replica).or_default();
+        allowance.spent = allowance.spent.plus(cost);
     }
 
-    /// Settles the accounts, if that is due. Returns the replicas that have exceeded their budget.
+    /// Settles the allowances, if that is due. Returns the replicas that have exceeded their budget.
     pub(super) fn find_floods(&mut self, now: Instant, committee: Committee) -> Vec<ReplicaId> {
         let elapsed = now.since(self.compared_at);
         if elapsed < INTERVAL {
             return Vec::new();
         }
         self.compared_at = now;
-        self.accounts.retain(|replica, _| committee.has(*replica));
-        let mut costs: Vec<Span> = self.accounts.values().map(|account| account.spent).collect();
+        self.allowances.retain(|replica, _| committee.has(*replica));
+        let mut costs: Vec<Span> =
+            self.allowances.values().map(|allowance| allowance.spent).collect();
         costs.sort_unstable_by(|one, other| other.cmp(one));
         let usual = costs.get(committee.faults()).copied().unwrap_or(Span::ZERO);
         let income = usual.times(MAX_FACTOR).plus(Span(elapsed.0 / OWN_SHARE));
 
         let mut flooding = Vec::new();
-        for (replica, account) in &mut self.accounts {
-            let available = account.balance.plus(income);
-            let spent = std::mem::take(&mut account.spent);
+        for (replica, allowance) in &mut self.allowances {
+            let available = allowance.balance.plus(income);
+            let spent = std::mem::take(&mut allowance.spent);
             if spent > available {
                 flooding.push(*replica);
             }
-            account.balance = available.minus(spent).min(RESERVE);
+            allowance.balance = available.minus(spent).min(RESERVE);
         }
         flooding
     }

@@ -109,7 +109,7 @@ impl Reserves {
 }
 
 /// The budget of one sender.
-struct Account {
+struct Budget {
     used: RateLimit,
     /// What is left of its last [`IDLE_GRANT`].
     granted: Span,
@@ -125,7 +125,7 @@ struct Account {
 pub(crate) struct Budgets {
     platform: Arc<dyn Platform>,
     reserves: Mutex<Reserves>,
-    accounts: Mutex<BTreeMap<Source, Account>>,
+    by_source: Mutex<BTreeMap<Source, Budget>>,
     /// Wakes one sender that waits, when the event loop becomes idle.
     idle: Notify,
     /// Allows one piece of work at a time on the spare thread.
@@ -141,7 +141,7 @@ impl Budgets {
         Budgets {
             platform,
             reserves: Mutex::new(Reserves::of(parameters, committee)),
-            accounts: Default::default(),
+            by_source: Default::default(),
             idle: Default::default(),
             spare_thread: Arc::new(Semaphore::new(1)),
         }
@@ -161,7 +161,7 @@ impl Budgets {
         if self.excess(source).is_zero() || matches!(source, Source::Relayed(_)) {
             self.charge_budget(source, cost);
         } else {
-            self.with(source, |account| account.granted = account.granted.minus(cost));
+            self.with(source, |budget| budget.granted = budget.granted.minus(cost));
         }
     }
 
@@ -169,7 +169,7 @@ impl Budgets {
     pub(crate) fn charge_budget(&self, source: Source, cost: Span) {
         let now = self.platform.now().instant;
         let cost = cost.times(regain_factor(source));
-        self.with(source, |account| account.used.charge(now, cost));
+        self.with(source, |budget| budget.used.charge(now, cost));
     }
 
     /// Runs some work on this thread, and charges a sender for the CPU time.
@@ -184,14 +184,14 @@ impl Budgets {
     pub(crate) fn excess(&self, source: Source) -> Duration {
         let now = self.platform.now().instant;
         let reserve = self.reserve_of(source);
-        let excess = self.with(source, |account| account.used.excess(now, reserve));
+        let excess = self.with(source, |budget| budget.used.excess(now, reserve));
         excess.into()
     }
 
     /// What is left of a sender's penalty for a bad signature.
     pub(crate) fn penalty(&self, source: Source) -> Span {
         let now = self.platform.now().instant;
-        self.with(source, |account| account.silenced_until.since(now))
+        self.with(source, |budget| budget.silenced_until.since(now))
     }
 
     /// Waits until a sender may cause short work: within its budget, or in idle time.
@@ -206,14 +206,14 @@ impl Budgets {
                 self.platform.sleep(penalty).await;
                 continue;
             }
-            if self.with(source, |account| account.granted > Span::ZERO) {
+            if self.with(source, |budget| budget.granted > Span::ZERO) {
                 return;
             }
             tokio::select! {
                 biased;
                 () = self.platform.sleep(excess.into()) => {}
                 () = self.idle.notified() => {
-                    self.with(source, |account| account.granted = IDLE_GRANT);
+                    self.with(source, |budget| budget.granted = IDLE_GRANT);
                 }
             }
             self.platform.count_throttled(source.principal());
@@ -249,23 +249,23 @@ impl Budgets {
         let now = self.platform.now().instant;
         let source = Source::from(principal);
         let reserve = self.reserve_of(source);
-        self.with(source, |account| {
-            let left = reserve.minus(account.used.excess(now, Span::ZERO));
-            account.used.charge(now, left.plus(PENALTY));
-            account.silenced_until = now.plus(account.used.excess(now, reserve));
-            account.bad_signatures.send_replace(());
+        self.with(source, |budget| {
+            let left = reserve.minus(budget.used.excess(now, Span::ZERO));
+            budget.used.charge(now, left.plus(PENALTY));
+            budget.silenced_until = now.plus(budget.used.excess(now, reserve));
+            budget.bad_signatures.send_replace(());
         });
     }
 
     /// Notifies of the sender's next bad signature.
     pub(crate) fn bad_signatures(&self, principal: Principal) -> watch::Receiver<()> {
-        self.with(principal.into(), |account| account.bad_signatures.subscribe())
+        self.with(principal.into(), |budget| budget.bad_signatures.subscribe())
     }
 
     /// Waits until no other long work of this sender runs. The returned permit ends with the new
     /// work.
     pub(crate) async fn long_work_permit(&self, source: Source) -> OwnedSemaphorePermit {
-        let long_work = self.with(source, |account| Arc::clone(&account.long_work));
+        let long_work = self.with(source, |budget| Arc::clone(&budget.long_work));
         long_work.acquire_owned().await.expect("the semaphore is never closed")
     }
 
@@ -278,15 +278,15 @@ impl Budgets {
         reserve.times(regain_factor(source))
     }
 
-    fn with<T>(&self, source: Source, operation: impl FnOnce(&mut Account) -> T) -> T {
-        let account = || Account {
+    fn with<T>(&self, source: Source, operation: impl FnOnce(&mut Budget) -> T) -> T {
+        let budget = || Budget {
             used: RateLimit::default(),
             granted: Span::ZERO,
             silenced_until: Instant::default(),
             bad_signatures: watch::Sender::new(()),
             long_work: Arc::new(Semaphore::new(1)),
         };
-        operation(self.accounts.lock().entry(source).or_insert_with(account))
+        operation(self.by_source.lock().entry(source).or_insert_with(budget))
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::ClusterError;
 use crate::cluster::TIMEOUT;
 use quorate_admin::governance::{
-    AdminKey, Carrier, GovernanceError, ModuleFile, Planner, Proposer, policies,
+    AdminKey, GovernanceError, ModuleFile, Planner, Proposer, Submitter, policies,
 };
 use quorate_client::internal::ClientConfig;
 use quorate_client::{Client, ClientBuilder, Policy};
@@ -54,8 +54,8 @@ impl Administrators {
         let plan = |planner: Planner<'_>| {
             planner.set_policy_for(&current, prefix.into(), policy.clone(), writers, &clients)
         };
-        let carrier = Carrier { client, config, survey_timeout: None };
-        carrier.open(proposer.draft(&carrier, plan).await?).await?;
+        let submitter = Submitter { client, config, survey_timeout: None };
+        submitter.open(proposer.draft(&submitter, plan).await?).await?;
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 mod keys;
 mod list;
 
-use super::proposing::{Proposing, with_carrier};
+use super::proposing::{Proposing, with_submitter};
 use super::rights::{RightsArgs, RightsEdit};
 use crate::Failure;
 use crate::globals::Globals;
@@ -164,6 +164,6 @@ fn revoke(globals: &Globals, name: Name, proposing: Proposing) -> Result<(), Fai
     if proposing.has_admin() || id != globals.config()?.id {
         return proposing.run(globals, |planner| planner.change_client(change));
     }
-    with_carrier(globals, async |carrier| Ok(carrier.revoke_self(name.clone()).await?))?;
+    with_submitter(globals, async |submitter| Ok(submitter.revoke_self(name.clone()).await?))?;
     globals.output().print(&format!("Revoked {name}.\n"), &Revoked { name })
 }

@@ -2,7 +2,7 @@
 //! checks, because a faulty proposer skips them.
 
 use super::members::address_of;
-use super::{ArgumentError, Carrier, GovernanceError, RefusedError};
+use super::{ArgumentError, GovernanceError, RefusedError, Submitter};
 use crate::health::ReplicaProblem;
 use quorate_client::internal::Survey;
 use quorate_config::ClusterFile;
@@ -117,7 +117,7 @@ fn require_safe_times(current: &Parameters, next: &Parameters) -> Result<(), Gov
 
 /// All checks. After an earlier change, they may take some seconds.
 pub(super) async fn online(
-    carrier: &Carrier<'_>,
+    submitter: &Submitter<'_>,
     proposal: &ChangeProposal,
     force: bool,
 ) -> Result<(), GovernanceError> {
@@ -127,10 +127,10 @@ pub(super) async fn online(
     }) {
         return Ok(());
     }
-    let survey = carrier.survey()?;
+    let survey = submitter.survey()?;
     let due = Instant::now() + MAX_WAIT;
     let overview = loop {
-        let overview = super::overview(carrier.client).await?;
+        let overview = super::overview(submitter.client).await?;
         if force {
             break overview;
         }
@@ -145,7 +145,7 @@ pub(super) async fn online(
         tokio::time::sleep(Duration::from_millis(500)).await;
     };
     for change in &proposal.changes {
-        require_free_address(change, &overview, &carrier.config.cluster)?;
+        require_free_address(change, &overview, &submitter.config.cluster)?;
         if let Change::SetParameters { from, to } = change
             && from.protocol_version != to.protocol_version
         {

@@ -1,11 +1,10 @@
 //! Changes of a running cluster: proposals, and the votes of administrators.
 //!
 //! A [`Proposer`] drafts a proposal, whose changes a [`Planner`] derives from the current members
-//! and administrators. Each other administrator reads it in a [`Review`], and votes. A [`Carrier`]
+//! and administrators. Each other administrator reads it in a [`Review`], and votes. A [`Submitter`]
 //! sends the votes to the cluster; administrators without a connection exchange a [`PublicFile`].
 
 mod admin_key;
-mod carrier;
 mod checks;
 pub mod clients;
 mod consequences;
@@ -22,10 +21,10 @@ mod report;
 mod review;
 pub mod rights;
 mod ssh;
+mod submitter;
 mod warnings;
 
 pub use admin_key::{AdminKey, AdminKeyError};
-pub use carrier::Carrier;
 pub use consequences::{Consequences, Powers};
 pub use error::{ArgumentError, GovernanceError, RefusedError};
 pub use exchange::{PublicFile, PublicFileError};
@@ -36,4 +35,5 @@ pub use proposer::Proposer;
 pub use queries::{KeptProposals, OversizedProposal, QueryError, fetch_all, overview, policies};
 pub use report::ProposalReport;
 pub use review::Review;
+pub use submitter::Submitter;
 pub(crate) use warnings::rights_warnings;

@@ -1,7 +1,7 @@
 //! Drafts and signs new proposals.
 
 use super::{
-    AdminKey, ArgumentError, Carrier, GovernanceError, Planner, RefusedError, checks, overview,
+    AdminKey, ArgumentError, GovernanceError, Planner, RefusedError, Submitter, checks, overview,
 };
 use quorate_client::Client;
 use quorate_core::name::Name;
@@ -32,11 +32,11 @@ impl Proposer {
     /// vote.
     pub async fn draft(
         &self,
-        carrier: &Carrier<'_>,
+        submitter: &Submitter<'_>,
         plan: impl FnOnce(Planner<'_>) -> Result<Vec<Change>, GovernanceError>,
     ) -> Result<SignedProposal, GovernanceError> {
-        let overview = &overview(carrier.client).await?;
-        let file = &carrier.config.cluster;
+        let overview = &overview(submitter.client).await?;
+        let file = &submitter.config.cluster;
         let admins = &overview.admins;
         let name = self.keys.first().map(|key| key.name_in(admins)).transpose()?;
         let index = name
@@ -57,8 +57,8 @@ impl Proposer {
         if wire::size(&proposal) + VOTES_BYTES > MAX_COMMAND_BYTES {
             return Err(ArgumentError::TooLarge.into());
         }
-        self.require_room(carrier.client, &proposal.id).await?;
-        checks::online(carrier, &proposal, self.force).await?;
+        self.require_room(submitter.client, &proposal.id).await?;
+        checks::online(submitter, &proposal, self.force).await?;
         let mut signed = SignedProposal::new(proposal);
         for key in &self.keys {
             key.name_in(admins)?;

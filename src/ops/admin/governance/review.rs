@@ -1,7 +1,7 @@
 //! An administrator reads an existing proposal, and votes on it.
 
 use super::{
-    AdminKey, Carrier, GovernanceError, ModuleFile, Powers, ProposalReport, RefusedError, checks,
+    AdminKey, GovernanceError, ModuleFile, Powers, ProposalReport, RefusedError, Submitter, checks,
     programs, queries,
 };
 use quorate_config::ClusterFile;
@@ -29,14 +29,17 @@ impl Review {
         Review { signed, report, cluster }
     }
 
-    pub async fn fetch(carrier: &Carrier<'_>, id: &ProposalId) -> Result<Review, GovernanceError> {
-        let (signed, status) = queries::fetch(carrier.client, id).await?;
-        let cluster = carrier.config.cluster.id();
+    pub async fn fetch(
+        submitter: &Submitter<'_>,
+        id: &ProposalId,
+    ) -> Result<Review, GovernanceError> {
+        let (signed, status) = queries::fetch(submitter.client, id).await?;
+        let cluster = submitter.config.cluster.id();
         if !status.is_open() {
             return Ok(Review::new(signed, Some(status), cluster, None));
         }
-        let powers = Powers::fetch(carrier.client).await?;
-        let warning = carrier.warn_of_outdated_clients(&signed.proposal).await;
+        let powers = Powers::fetch(submitter.client).await?;
+        let warning = submitter.warn_of_outdated_clients(&signed.proposal).await;
         let mut review = Review::new(signed, Some(status), cluster, Some(&powers));
         review.report.warnings.extend(warning);
         Ok(review)
@@ -101,17 +104,17 @@ impl Review {
     /// Adds a vote, and sends it. Only an approval waits for a healthy cluster.
     pub async fn vote(
         self,
-        carrier: &Carrier<'_>,
+        submitter: &Submitter<'_>,
         key: &AdminKey,
         verdict: AdminVerdict,
         force: bool,
     ) -> Result<ProposalReport, GovernanceError> {
         if verdict == AdminVerdict::Approve {
             let is_executed = self.report.applied().is_some();
-            checks::online(carrier, &self.signed.proposal, force || is_executed).await?;
+            checks::online(submitter, &self.signed.proposal, force || is_executed).await?;
         }
-        let mut report = carrier.send_votes(self.sign(key, verdict)?).await?;
-        report.warnings.extend(carrier.warn_of_outdated_clients(&report.proposal).await);
+        let mut report = submitter.send_votes(self.sign(key, verdict)?).await?;
+        report.warnings.extend(submitter.warn_of_outdated_clients(&report.proposal).await);
         match (verdict, report.applied()) {
             (AdminVerdict::Approve, _) => Ok(report.require_success()?),
             (AdminVerdict::Withdraw, Some(_)) => Err(RefusedError::AlreadyExecuted.into()),

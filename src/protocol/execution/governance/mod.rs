@@ -175,7 +175,7 @@ impl Governance<'_, '_> {
     fn vote(
         &mut self,
         signed: SignedProposal,
-        carrier: &ClientRecord,
+        submitter: &ClientRecord,
         key: PublicKey,
     ) -> Result<ProposalStanding, CommandRefusal> {
         // Votes for other bytes under a used id fail at the serial number.
@@ -190,9 +190,9 @@ impl Governance<'_, '_> {
             // Votes are public. Others must not choose the moment at which a blocked proposal is
             // executed.
             let is_retry = repeats_enough
-                && carrier.is_party_client()
-                && carrier.is_current_key(&key)
-                && approvers.iter().any(|name| carrier.owner == Owner::Party(name.clone()));
+                && submitter.is_party_client()
+                && submitter.is_current_key(&key)
+                && approvers.iter().any(|name| submitter.owner == Owner::Party(name.clone()));
             let may_execute =
                 is_retry || recorded.iter().any(|vote| vote.verdict == AdminVerdict::Approve);
             let proposal = &stored.signed.proposal;

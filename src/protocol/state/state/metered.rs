@@ -1,9 +1,9 @@
 //! Runs the service under the meter, and charges its clients (WK).
 
 use super::{Moment, State, StepCause};
-use crate::accounts::{Debt, Purchase};
 use crate::clients::ClientRecord;
 use crate::data::RawData;
+use crate::debts::{Debt, Purchase};
 use crate::timers::{self, Timer};
 use crate::versions::require_version;
 use crate::work::{CAP, Meter, Work};
@@ -24,24 +24,24 @@ impl State {
 
     /// Whether a client has any debt at this time.
     pub fn has_debt(&self, client: ClientId, now: Timestamp) -> bool {
-        self.accounts.has_debt(client, now)
+        self.debts.has_debt(client, now)
     }
 
     /// The debt of a client at this time, if it has a maximum rate.
     pub fn debt_if_limited(&self, client: ClientId, now: Timestamp) -> Option<Debt> {
         let rights = &self.client(client)?.rights;
-        self.accounts.debt_if_limited(client, rights, now)
+        self.debts.debt_if_limited(client, rights, now)
     }
 
     /// Accepts the operations of the next request up to this debt, which its size causes in any
     /// case. Refusing them would only make their sender pay for the same bytes again (WK-2).
     pub fn set_prepaid(&mut self, debt: Span) {
-        self.accounts.prepaid = debt;
+        self.debts.prepaid = debt;
     }
 
     /// Raises a client's debt, unless it is that high already.
     pub fn raise_debt(&mut self, at: &Moment, client: ClientId, debt: Span) {
-        self.accounts.raise(&mut self.tree, at, client, debt);
+        self.debts.raise(&mut self.tree, at, client, debt);
     }
 
     /// Applies an operation of a listed client outside any session, for tests and benchmarks.
@@ -66,13 +66,13 @@ impl State {
     ) -> (Vec<u8>, Work) {
         let service = &*self.service;
         // Padding must not buy a long stall, so the size pays for at most one cap of work.
-        let is_prepaid = self.work < CAP && self.accounts.is_prepaid(context);
+        let is_prepaid = self.work < CAP && self.debts.is_prepaid(context);
         // This comes before decoding and rights, because a refusal for debt is free.
         let is_renewal = || {
             require_version(operation, context.protocol_version).is_ok()
                 && service.is_renewal(operation)
         };
-        if !is_prepaid && let Err(denial) = self.accounts.admit(context, is_renewal) {
+        if !is_prepaid && let Err(denial) = self.debts.admit(context, is_renewal) {
             return (service.refusal(denial), Work(0));
         }
         let meter = Meter::with_limits(context.cap, &self.limits);
@@ -91,7 +91,7 @@ impl State {
         meter.count_bytes(result.len());
         let bytes = operation.len();
         let max_rate = client.rights.max_rate;
-        self.accounts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
+        self.debts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
         self.work = self.work.plus(meter.spent_with_upkeep());
         (result, meter.spent())
     }
@@ -108,14 +108,14 @@ impl State {
         let bytes = operation.len();
         let max_rate = client.rights.max_rate;
         meter.count_bytes(bytes + 2 * result.len());
-        self.accounts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
+        self.debts.pay(&mut self.tree, context, Purchase::Operation { bytes, max_rate }, &meter);
     }
 
     /// Ends a timer that enough replicas have reported, or postpones it for its owner's debt
     /// (WK-3).
     pub(super) fn expire_timer(&mut self, at: &Moment, id: u64, Timer { owner, .. }: Timer) {
         let context = self.context(at, owner);
-        if let Some(delay) = self.accounts.timer_delay(&context) {
+        if let Some(delay) = self.debts.timer_delay(&context) {
             return timers::put(&mut self.tree, id, &Timer::new(owner, delay, at.seq), at.seq);
         }
         timers::stop(&mut self.tree, id, at.seq);
@@ -127,7 +127,7 @@ impl State {
             .attempt(|data| self.service.timer_ended(&without_client, id, data));
         let expiry = |owner_name| StepCause::Expiry { timer: id, owner, owner_name };
         self.record_step(first_change, owner, expiry);
-        self.accounts.pay(&mut self.tree, &context, Purchase::Expiry, &meter);
+        self.debts.pay(&mut self.tree, &context, Purchase::Expiry, &meter);
         self.work = self.work.plus(meter.spent_with_upkeep());
     }
 }

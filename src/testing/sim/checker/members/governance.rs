@@ -340,12 +340,12 @@ impl Members {
 
     /// Whether an approver's own client repeats enough approvals, with its current key.
     fn is_retry(&self, signed: &SignedProposal, approving: &[Name], at: Occasion) -> bool {
-        let carrier = &self.clients.records()[at.client.0 as usize];
-        let is_carrier = |party: &Name| {
-            carrier.name == party.to_blob() && carrier.owner == Owner::Party(party.clone())
+        let submitter = &self.clients.records()[at.client.0 as usize];
+        let is_submitter = |party: &Name| {
+            submitter.name == party.to_blob() && submitter.owner == Owner::Party(party.clone())
         };
-        approving.iter().any(is_carrier)
-            && carrier.keys[0].signing == at.key
+        approving.iter().any(is_submitter)
+            && submitter.keys[0].signing == at.key
             && are_enough(&signed.proposal, &approvers(&signed.proposal, &signed.votes))
     }
 

@@ -118,8 +118,8 @@ fn votes(run: &mut Recorder) {
     run.vote(&blocked, Withdraw, &[1]);
     run.vote(&blocked, Approve, &[1, 2]);
     run.send(ACME, [KvOperation::delete(b"p/a")]);
-    for carrier in [WITH_RATE, DUNE, CORA, ACME] {
-        run.command(carrier, &votes_for(&blocked, Approve, &[0, 2]));
+    for submitter in [WITH_RATE, DUNE, CORA, ACME] {
+        run.command(submitter, &votes_for(&blocked, Approve, &[0, 2]));
     }
 
     let withdrawn = run.draft([protect("q/")]);

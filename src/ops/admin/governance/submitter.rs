@@ -1,4 +1,4 @@
-//! Sends votes to the cluster. Any client may carry them, even one that they revoke.
+//! Sends votes to the cluster. Any client may submit them, even one that they revoke.
 
 use super::error::KeyLossError;
 use super::{GovernanceError, ProposalReport, RefusedError, checks};
@@ -19,14 +19,14 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const DEFAULT_SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connected client, with the configuration from which it opens further connections.
-pub struct Carrier<'a> {
+pub struct Submitter<'a> {
     pub client: &'a Client,
     pub config: &'a ClientConfig,
     /// How long a replica may take to report its health.
     pub survey_timeout: Option<Duration>,
 }
 
-impl Carrier<'_> {
+impl Submitter<'_> {
     /// Sends a proposal that [`Proposer::draft`](super::Proposer::draft) has just checked.
     pub async fn open(&self, signed: SignedProposal) -> Result<ProposalReport, GovernanceError> {
         Ok(self.send_votes(signed).await?.require_success()?)
@@ -67,7 +67,7 @@ impl Carrier<'_> {
 
     /// Revokes this client, which has this name (CM-6).
     pub async fn revoke_self(&self, name: Name) -> Result<(), GovernanceError> {
-        self.carry(Command::RevokeSelf(name)).await?.transpose()?;
+        self.send(Command::RevokeSelf(name)).await?.transpose()?;
         Ok(())
     }
 
@@ -80,7 +80,7 @@ impl Carrier<'_> {
         let expires = proposal.expires;
         let is_withdrawal = !signed.voters(AdminVerdict::Withdraw).is_empty();
         let loss = self.expected_loss(&proposal).await.unwrap_or(KeyLossError::Unexplained);
-        let reply = self.carry(Command::Vote(signed)).await;
+        let reply = self.send(Command::Vote(signed)).await;
         match reply.map_err(|error| GovernanceError::Vote { id: id.clone(), error })? {
             Some(Ok(Response::Voted(standing))) => {
                 Ok(ProposalReport::after_vote(proposal, standing))
@@ -102,7 +102,7 @@ impl Carrier<'_> {
 
     /// Sends a command that may revoke this client or its keys. None if they have become invalid:
     /// replicas then close the connections without a reply, and only a new connection shows why.
-    async fn carry(&self, command: Command) -> Result<Option<CommandResult>, Error> {
+    async fn send(&self, command: Command) -> Result<Option<CommandResult>, Error> {
         tokio::select! {
             result = self.client.command(&command) => result.map(Some),
             () = self.until_unauthorised() => Ok(None),

@@ -2,9 +2,9 @@
 //!
 //! | key | value |
 //! | --- | --- |
-//! | `03 client(4)` | the [`Account`] of a client that ever had a debt |
+//! | `03 client(4)` | the [`Repayment`] of a client that ever had a debt |
 
-use super::namespace::{ACCOUNTS, key_in};
+use super::namespace::{DEBTS, key_in};
 use super::tree::{KeyRange, Tree};
 use super::work::{ALL_RIGHTS_SHARE, CLIENT_SHARE, Meter};
 use super::{Denial, Moment, RawContext, Rights};
@@ -61,21 +61,21 @@ impl Debt {
 
 /// The agreed times at which the debts of a client are repaid.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
-struct Account {
+struct Repayment {
     paid_until: Timestamp,
     timers_paid_until: Timestamp,
 }
 
-impl Account {
+impl Repayment {
     fn store(&self, tree: &mut Tree, client: ClientId, seq: Seq) {
-        tree.put(&key_in(ACCOUNTS, &[&client.0.to_be_bytes()]), wire::encode(self).into(), seq);
+        tree.put(&key_in(DEBTS, &[&client.0.to_be_bytes()]), wire::encode(self).into(), seq);
     }
 }
 
-/// A copy of all accounts in the tree, so that operations without debt need not read the tree.
+/// A copy of all debts in the tree, so that operations without debt need not read the tree.
 #[derive(Clone, Debug)]
-pub(super) struct Accounts {
-    of_clients: BTreeMap<ClientId, Account>,
+pub(super) struct Debts {
+    of_clients: BTreeMap<ClientId, Repayment>,
     /// While a request is executed: the debt that its size will cause in any case.
     pub(super) prepaid: Span,
 }
@@ -100,13 +100,13 @@ impl Purchase {
     }
 }
 
-impl Accounts {
-    pub(super) fn load(tree: &Tree) -> Accounts {
-        let entries = tree.range(&KeyRange::prefix([ACCOUNTS])).filter_map(|(key, entry)| {
+impl Debts {
+    pub(super) fn load(tree: &Tree) -> Debts {
+        let entries = tree.range(&KeyRange::prefix([DEBTS])).filter_map(|(key, entry)| {
             let client = ClientId(u32::from_be_bytes(*key.last_chunk()?));
             Some((client, wire::decode(&entry.value.whole(), MAX_BYTES).ok()?))
         });
-        Accounts { of_clients: entries.collect(), prepaid: Span::ZERO }
+        Debts { of_clients: entries.collect(), prepaid: Span::ZERO }
     }
 
     /// How long the client must wait until its debt allows another operation.
@@ -131,10 +131,10 @@ impl Accounts {
     /// Raises a client's debt, unless it is that high already.
     pub(super) fn raise(&mut self, tree: &mut Tree, at: &Moment, client: ClientId, debt: Span) {
         let paid_until = Timestamp(at.time.0.saturating_add(debt.0));
-        let account = self.of_clients.entry(client).or_default();
-        if paid_until > account.paid_until {
-            account.paid_until = paid_until;
-            account.store(tree, client, at.seq);
+        let repayment = self.of_clients.entry(client).or_default();
+        if paid_until > repayment.paid_until {
+            repayment.paid_until = paid_until;
+            repayment.store(tree, client, at.seq);
         }
     }
 
@@ -176,24 +176,24 @@ impl Accounts {
         }
         let extended =
             |until: Timestamp| Timestamp(until.max(context.time).0.saturating_add(cost.0));
-        let account = self.of_clients.entry(context.client).or_default();
-        account.paid_until = extended(account.paid_until);
+        let repayment = self.of_clients.entry(context.client).or_default();
+        repayment.paid_until = extended(repayment.paid_until);
         if let Purchase::Expiry = purchase {
-            account.timers_paid_until = extended(account.timers_paid_until);
+            repayment.timers_paid_until = extended(repayment.timers_paid_until);
         }
-        account.store(tree, context.client, context.seq);
+        repayment.store(tree, context.client, context.seq);
     }
 
     /// Keeps all debts as they are while the agreed time is set back (TM-6).
     pub(super) fn set_time_back(&mut self, tree: &mut Tree, step: Span, seq: Seq) {
-        for (client, account) in &mut self.of_clients {
-            account.paid_until = account.paid_until.minus(step);
-            account.timers_paid_until = account.timers_paid_until.minus(step);
-            account.store(tree, *client, seq);
+        for (client, repayment) in &mut self.of_clients {
+            repayment.paid_until = repayment.paid_until.minus(step);
+            repayment.timers_paid_until = repayment.timers_paid_until.minus(step);
+            repayment.store(tree, *client, seq);
         }
     }
 
-    fn of(&self, client: ClientId) -> Account {
+    fn of(&self, client: ClientId) -> Repayment {
         self.of_clients.get(&client).copied().unwrap_or_default()
     }
 }
