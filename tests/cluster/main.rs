@@ -11,8 +11,8 @@ mod gateway;
 mod getting_started;
 // The simulator's checker of linearizability. A dependency on the simulator would compile all of
 // it.
-#[path = "../../src/testing/sim/history.rs"]
-mod history;
+#[path = "../../src/testing/sim/linearizability.rs"]
+mod linearizability;
 mod membership;
 mod operation;
 mod support;

@@ -6,7 +6,7 @@
 //! (CP-3).
 
 use super::time_correction::TimeCorrection;
-use crate::governance::{Governance, entries, history};
+use crate::governance::{Governance, entries, staleness};
 use crate::next_epoch::NextEpoch;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
@@ -201,7 +201,7 @@ impl Executor {
         state.with_registry(start, |registry| {
             registry.set_cluster(genesis.cluster());
             entries::begin(registry, &genesis.admins);
-            history::begin(registry, &genesis.cluster());
+            staleness::begin(registry, &genesis.cluster());
         });
         let agreed = Agreed {
             seq: Seq::GENESIS,
@@ -353,7 +353,7 @@ impl Executor {
         // remove a party leave it this replica (GV-8).
         if self.agreed.next_epoch.learner(next.replica).is_some() {
             self.state.with_registry(Moment { seq, time }, |registry| {
-                history::record(registry, chain, vec![Subject::Members].into());
+                staleness::record(registry, chain, vec![Subject::Members].into());
             });
         }
         self.agreed.next_epoch.announce(next, time);
@@ -434,7 +434,7 @@ impl Executor {
             entries::set_time_back(registry, step);
             // The expiry of a proposal is signed, and cannot move. So all proposals so far become
             // stale.
-            history::record(registry, self.agreed.chain, vec![Subject::Time].into());
+            staleness::record(registry, self.agreed.chain, vec![Subject::Time].into());
         });
         step
     }

@@ -27,5 +27,5 @@ pub use executor::{
     Agreed, BatchOutcome, ExecutedItem, Executor, ItemOutcome, OperationReply, RestoreStateError,
 };
 pub use governance::entries::changes_after;
-pub use governance::history::basis_of;
+pub use governance::staleness::basis_of;
 pub use next_epoch::NextEpoch;

@@ -41,14 +41,14 @@ pub enum Fork {
     /// The first differing batch, with its digest in each ledger.
     Batch(Seq, [Digest; 2]),
     /// The batches differ at or before this number. A gap hides the first difference.
-    History(Seq),
+    Chain(Seq),
     /// Quorums signed different states for this checkpoint.
     State(Seq, [Digest; 2]),
 }
 
 impl Fork {
     pub fn seq(self) -> Seq {
-        let (Fork::Batch(seq, _) | Fork::History(seq) | Fork::State(seq, _)) = self;
+        let (Fork::Batch(seq, _) | Fork::Chain(seq) | Fork::State(seq, _)) = self;
         seq
     }
 }
@@ -223,7 +223,7 @@ impl Comparer<'_> {
     fn add_chain(&mut self, index: usize, seq: Seq, chain: Digest) {
         let Some([one, other]) = self.chains.learn(index, seq, chain) else { return };
         if one != other {
-            return self.result.add_fork(Fork::History(seq));
+            return self.result.add_fork(Fork::Chain(seq));
         }
         self.result.last_match = seq;
         for side in &mut self.sides {
@@ -241,7 +241,7 @@ impl Comparer<'_> {
         let digests = both.map(|(_, certificate)| certificate.digest());
         if digests[0] != digests[1] {
             let is_first = seq == self.result.last_match.next();
-            let fork = if is_first { Fork::Batch(seq, digests) } else { Fork::History(seq) };
+            let fork = if is_first { Fork::Batch(seq, digests) } else { Fork::Chain(seq) };
             self.result.add_fork(fork);
             self.result.accuse(both, Evidence::Commit, &side.epoch_proofs);
         }

@@ -23,7 +23,7 @@ const SHOWN_FOR: Duration = Duration::from_secs(60);
 pub struct Floods {
     directory: Arc<Directory>,
     accounts: Mutex<BTreeMap<Payer, Account>>,
-    history: Arc<Mutex<History>>,
+    log: Arc<Mutex<FloodLog>>,
 }
 
 /// A member, and for a replica its TLS key, because a successor may get the same number. A client
@@ -31,7 +31,7 @@ pub struct Floods {
 type Payer = (Principal, Option<PublicKey>);
 
 #[derive(Default)]
-struct History {
+struct FloodLog {
     /// The number of floods of each member, and under `None` of all addresses.
     totals: BTreeMap<Option<Principal>, u64>,
     members: BTreeMap<Principal, Instant>,
@@ -41,7 +41,7 @@ struct History {
     addresses_counted: Option<Instant>,
 }
 
-impl History {
+impl FloodLog {
     /// Returns false if this flood is known already.
     fn note_member(&mut self, member: Principal) -> bool {
         if self.members.get(&member).is_some_and(|noted| noted.elapsed() < REPORT_INTERVAL) {
@@ -55,15 +55,15 @@ impl History {
 
 impl Floods {
     pub(crate) fn new(directory: Arc<Directory>) -> Floods {
-        Floods { directory, accounts: Mutex::default(), history: Arc::default() }
+        Floods { directory, accounts: Mutex::default(), log: Arc::default() }
     }
 
     /// The account that all connections to and from a member share.
     pub(crate) fn account(&self, member: Principal, tls_key: PublicKey) -> Account {
         let directory = Arc::clone(&self.directory);
-        let history = Arc::clone(&self.history);
+        let log = Arc::clone(&self.log);
         let on_flood = move || {
-            if history.lock().note_member(member) {
+            if log.lock().note_member(member) {
                 tracing::warn!(
                     peer = directory.label(member),
                     "disconnected a peer for {}: {FloodError}, so it is faulty; tell its operator",
@@ -76,11 +76,11 @@ impl Floods {
     }
 
     pub(crate) fn note_member(&self, member: Principal) {
-        self.history.lock().note_member(member);
+        self.log.lock().note_member(member);
     }
 
     pub(crate) fn note_address(&self, address: IpAddr) {
-        let History { totals, addresses, addresses_counted, .. } = &mut *self.history.lock();
+        let FloodLog { totals, addresses, addresses_counted, .. } = &mut *self.log.lock();
         addresses.retain(|(known, _)| *known != address);
         addresses.push_front((address, Instant::now()));
         addresses.truncate(MAX_REPORTED_FLOODS);
@@ -92,13 +92,13 @@ impl Floods {
 
     /// The number of floods of each member, and under `None` of all addresses.
     pub fn totals(&self) -> BTreeMap<Option<Principal>, u64> {
-        self.history.lock().totals.clone()
+        self.log.lock().totals.clone()
     }
 
     /// The floods of the last minute. Replicas come first and addresses last, so that outsiders
     /// cannot push a member off the list.
     pub fn recent(&self) -> Vec<FloodStatus> {
-        let History { members, addresses, .. } = &*self.history.lock();
+        let FloodLog { members, addresses, .. } = &*self.log.lock();
         let members = members.iter().map(|(member, noted)| (FloodSender::from(*member), noted));
         let addresses = addresses.iter().map(|(from, noted)| (FloodSender::Address(*from), noted));
         members

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::task::{JoinHandle, block_in_place};
-use verdict::History;
+use verdict::Incidents;
 
 /// Replaces the current fault of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,7 +80,7 @@ struct State {
     actions: u64,
     /// The task that makes the latest byzantine replica the primary.
     turns: Option<JoinHandle<()>>,
-    history: History,
+    incidents: Incidents,
     was_unsafe: bool,
     is_stopped: bool,
 }
@@ -170,7 +170,7 @@ impl Cluster {
             replicas: vec![Replica::STOPPED; members.len()],
             actions: 0,
             turns: None,
-            history: History::default(),
+            incidents: Incidents::default(),
             was_unsafe: false,
             is_stopped: false,
         });
@@ -382,7 +382,7 @@ impl State {
             }
             Action::Corrupt(behaviour) => {
                 replica.was_byzantine = true;
-                self.history.begin_attack(id, behaviour, &self.processes);
+                self.incidents.begin_attack(id, behaviour, &self.processes);
                 self.processes.make_byzantine(id, behaviour);
             }
             Action::Kill | Action::Pause | Action::CutOff | Action::Heal => {}
@@ -432,7 +432,7 @@ impl State {
             let replica = &mut self.replicas[usize::from(id)];
             // A byzantine replica may halt: its peers may show it a vote that it has not logged.
             if replica.behaviour().is_none() {
-                self.history.add_crash(id, &error);
+                self.incidents.add_crash(id, &error);
             }
             replica.latest = Action::Kill;
             replica.is_starting = false;

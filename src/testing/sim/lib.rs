@@ -11,7 +11,7 @@ pub mod checker;
 pub mod clock;
 pub mod disk;
 mod executor;
-pub mod history;
+pub mod linearizability;
 pub mod plan;
 pub mod recording;
 pub mod release;

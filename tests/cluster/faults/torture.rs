@@ -4,7 +4,7 @@
 //! `QUORATE_ROUNDS` is the number of rounds (default 20), and `QUORATE_SEED` the seed of the
 //! random choices.
 
-use crate::history::{Action, Event, Judgement, judge};
+use crate::linearizability::{Action, Event, Judgement, judge};
 use crate::support::{
     Cluster, builder, frequent_checkpoints, start_processes, stored_states, until, within,
 };

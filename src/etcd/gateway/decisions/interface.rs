@@ -195,9 +195,9 @@ pub(crate) struct Limits {
     /// Pages that applications read from the cluster at the same time.
     pub(crate) lists: usize,
     /// Watches that read the history at the same time. The client library allows some hundred.
-    pub(crate) histories: usize,
+    pub(crate) history_readers: usize,
     /// The same for one stream. Each holds its changes until the stream has sent them.
-    pub(crate) histories_of_stream: usize,
+    pub(crate) history_readers_of_stream: usize,
     /// Watches that a stream serves in a row without an answer. Each may scan a whole feed.
     pub(crate) silent_watches: usize,
 }
@@ -213,8 +213,8 @@ impl Limits {
         answer_bytes: MAX_PAGE_BYTES,
         checks: 32,
         lists: 256,
-        histories: 64,
-        histories_of_stream: 8,
+        history_readers: 64,
+        history_readers_of_stream: 8,
         silent_watches: 16,
     };
 }

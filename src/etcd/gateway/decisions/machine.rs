@@ -7,7 +7,7 @@ use super::health::{Health, Observation, RecentSize};
 use super::locks::{self, Observer, Queues, Waiter};
 use super::mirror::Mirror;
 use super::reads::Read;
-use super::watches::{Histories, Stream};
+use super::watches::{HistoryReaders, Stream};
 use super::{Answer, Answered, Call, CallId, Limits, Output, Reply, Ticket};
 use crate::api::etcdserverpb::WatchRequest;
 use crate::errors;
@@ -23,7 +23,7 @@ pub(super) struct Shared {
     pub(super) checks: Checks,
     pub(super) feeds: Feeds,
     pub(super) mirror: Mirror,
-    pub(super) histories: Histories,
+    pub(super) history_readers: HistoryReaders,
     pub(super) queues: Queues,
     /// The revision of the latest compaction that this gateway knows of.
     pub(super) compacted: u64,
@@ -76,7 +76,7 @@ impl Machine {
             checks: Checks::new(limits.serializable_age),
             feeds: Feeds::default(),
             mirror: Mirror::Stopped,
-            histories: Histories::default(),
+            history_readers: HistoryReaders::default(),
             queues: Queues::default(),
             compacted: 0,
         };
@@ -203,12 +203,12 @@ impl Machine {
     /// Whether nothing is left of any call.
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        let Shared { context, checks, feeds, histories, queues, .. } = &self.shared;
+        let Shared { context, checks, feeds, history_readers, queues, .. } = &self.shared;
         self.calls.is_empty()
             && context.is_empty()
             && checks.is_empty()
             && feeds.is_empty()
-            && histories.is_empty()
+            && history_readers.is_empty()
             && queues.is_empty()
             && self.mirror_bytes() == 0
     }
@@ -276,14 +276,14 @@ impl Machine {
 
     /// However a call ends, it gives back all that it holds.
     fn continue_call(&mut self, id: CallId, next: Next) {
-        let Shared { context, feeds, histories, queues, .. } = &mut self.shared;
+        let Shared { context, feeds, history_readers, queues, .. } = &mut self.shared;
         match next {
             Next::Wait => return,
             Next::Answer(answer) => context.answer(id, answer),
             Next::End => {}
         }
         if let Some(OpenCall::Watch(stream)) = self.calls.remove(&id) {
-            stream.end_histories(histories, context);
+            stream.end_history_readers(history_readers, context);
         }
         context.end(Actor::Call(id));
         feeds.forget_call(id);

@@ -1,4 +1,4 @@
-//! Gives feeds and histories a watch in the cluster that has whole changes, and fails only for good.
+//! Gives feeds and readers of the history a watch in the cluster that has whole changes, and fails only for good.
 //!
 //! The client library's watch does less. It reports each passing failure, and an event leaves its
 //! previous value out if both values are large. So a *subscription* stands between each such watch

@@ -8,7 +8,7 @@
 //! | `governance/changes` | the number of changes that needed enough administrators |
 //! | `governance/change/SLOT` | one of the last of these |
 //!
-//! The module `history` has two more.
+//! The module `staleness` has two more.
 
 use bincode::{Decode, Encode};
 use quorate_core::name::Name;

@@ -12,14 +12,14 @@
 //! | --- | --- |
 //! | `mod` | commands, and the life of a proposal |
 //! | `claims` | whether a proposal describes the state correctly |
-//! | `history` | whether the state has changed since a proposal was written |
+//! | `staleness` | whether the state has changed since a proposal was written |
 //! | `changes` | who may make each change, and its effect |
 //! | `entries` | the entries in the replicated state |
 
 mod changes;
 mod claims;
 pub(crate) mod entries;
-pub(crate) mod history;
+pub(crate) mod staleness;
 
 use crate::next_epoch::NextEpoch;
 use changes::Draft;
@@ -109,7 +109,7 @@ impl Governance<'_, '_> {
             time: self.registry.moment().time,
             next_serials: admins.names.iter().map(next_serial).collect(),
             admins,
-            basis: history::latest(self.registry),
+            basis: staleness::latest(self.registry),
         }
     }
 
@@ -125,7 +125,7 @@ impl Governance<'_, '_> {
         if stored.status.is_open() {
             if proposal.expires <= self.registry.moment().time {
                 stored.status = ProposalStatus::Expired;
-            } else if let Err(staleness) = history::require_fresh(self.registry, proposal) {
+            } else if let Err(staleness) = staleness::require_fresh(self.registry, proposal) {
                 stored.status = ProposalStatus::Stale(staleness);
             }
         }
@@ -136,7 +136,7 @@ impl Governance<'_, '_> {
     fn open(&mut self, signed: &SignedProposal) -> Result<StoredProposal, CommandRefusal> {
         let proposal = &signed.proposal;
         let time = self.registry.moment().time;
-        history::require_fresh(self.registry, proposal).map_err(CommandRefusal::Stale)?;
+        staleness::require_fresh(self.registry, proposal).map_err(CommandRefusal::Stale)?;
         // The votes were verified with the keys that the proposal itself lists.
         let admins = entries::admins(self.registry);
         if proposal.admins != admins {
@@ -225,7 +225,7 @@ impl Governance<'_, '_> {
                 if !proposal.is_owners_decision() {
                     entries::keep_change(self.registry, &record);
                     let changed = proposal.changes.iter().flat_map(Change::subjects);
-                    history::record(self.registry, self.chain, changed.collect());
+                    staleness::record(self.registry, self.chain, changed.collect());
                 }
                 ProposalStatus::Executed(record.applied)
             }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// All that the inputs contain.
-pub(super) struct History {
+pub(super) struct Merged {
     /// The state after all batches that can be executed.
     pub(super) last: Point,
     /// The state at which the restore was told to stop.
@@ -156,7 +156,7 @@ impl Merge {
     }
 
     /// Executes the pending batches. Fails where only the operator can choose how far to go.
-    pub(super) fn finish(self) -> Result<History, RestoreError> {
+    pub(super) fn finish(self) -> Result<Merged, RestoreError> {
         let Merge { latest, earlier, mut stop, mut forks, pending, first_epoch, epochs, .. } = self;
         // An input is the better advice, because its proofs can certify the state of another disk.
         let epoch_after = |seq: Seq| {
@@ -198,7 +198,7 @@ impl Merge {
         let committee = last_epoch.committee();
         let members = later.chain([&first_epoch]).flat_map(|epoch| &epoch.members);
         let old_replicas = members.map(|member| member.identity).collect();
-        Ok(History { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas })
+        Ok(Merged { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas })
     }
 }
 

@@ -14,7 +14,7 @@ pub use clients::LaterChange;
 pub use files::InputFile;
 
 use crate::{LedgerRecord, Replay, ReplayError};
-use merge::{History, Merge};
+use merge::{Merge, Merged};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{ClientId, Committee, Seq, Timestamp};
 use quorate_execution::Executor;
@@ -258,7 +258,7 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
             load_base(origin)?.map(|base| Executor::on_base(&genesis, Arc::clone(service), base));
         merge.add_state(first.transpose().map_err(RestoreError::Base)?);
     }
-    let History { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas } =
+    let Merged { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas } =
         merge.finish()?;
     let end = last.seq;
     let raise = |highest: u64| {

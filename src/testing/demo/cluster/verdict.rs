@@ -12,7 +12,7 @@ use tokio::task::block_in_place;
 
 /// What healing must not hide from a verdict.
 #[derive(Default)]
-pub(super) struct History {
+pub(super) struct Incidents {
     attacks: Vec<Attack>,
     crashes: Vec<Finding>,
 }
@@ -25,7 +25,7 @@ struct Attack {
     earlier_deviations: usize,
 }
 
-impl History {
+impl Incidents {
     pub(super) fn begin_attack(&mut self, id: u16, behaviour: &'static str, processes: &Processes) {
         let earlier_deviations = processes.deviations(id);
         self.attacks.push(Attack { replica: id, behaviour, earlier_deviations });
@@ -62,9 +62,9 @@ impl Cluster {
             // This records a crash.
             let _ = state.require_alive(id);
         }
-        let mut findings = state.history.crashes.clone();
+        let mut findings = state.incidents.crashes.clone();
         if !allows_idle {
-            block_in_place(|| findings.extend(state.history.find_idle(&state.processes)));
+            block_in_place(|| findings.extend(state.incidents.find_idle(&state.processes)));
         }
         if allows_divergence {
             return Ok(findings);

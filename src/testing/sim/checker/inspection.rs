@@ -1,6 +1,6 @@
 //! Looks at a replica after each of its steps, and compares it with the previous look.
 
-use super::history::MAX_ANSWERED;
+use super::answers::MAX_ANSWERED;
 use super::replay::StateSummary;
 use super::{Checker, Invariant};
 use quorate_core::types::{ClientId, Instant, ReplicaId, Span, Timestamp};

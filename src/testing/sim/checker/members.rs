@@ -4,12 +4,11 @@
 
 mod changes;
 mod governance;
-mod history;
+mod staleness;
 
 use super::clients::Clients;
 use governance::Governance;
 pub(super) use governance::Occasion;
-use history::{Event, History};
 use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::invariants::Scale;
 use quorate_core::name::Name;
@@ -20,6 +19,7 @@ use quorate_message::{
     NextMember as Summary, Parameters, ReplicaRef,
 };
 use quorate_state::{Denial, Owner};
+use staleness::{ChangeLog, Event};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For so long, an epoch waits for the keys of all members, in microseconds. A quorum is enough
@@ -94,7 +94,7 @@ pub struct Members {
     genesis: Genesis,
     clients: Clients,
     governance: Governance,
-    history: History,
+    change_log: ChangeLog,
     /// Agreed time of the first change that ends the current epoch.
     changed_at: Option<u64>,
     /// Last number of the current epoch, once it is known.
@@ -337,7 +337,7 @@ impl Members {
             genesis: genesis.clone(),
             clients: Clients::new(genesis),
             governance: Governance::new(&genesis.admins),
-            history: History::new(genesis.cluster().0),
+            change_log: ChangeLog::new(genesis.cluster().0),
             changed_at: None,
             end: None,
         }
@@ -350,7 +350,7 @@ impl Members {
 
     /// Begins a batch. `chain` is the hash chain that includes it.
     pub fn begin_batch(&mut self, chain: Digest) {
-        self.history.chain = chain;
+        self.change_log.chain = chain;
     }
 
     /// For each member of the next epoch: its key, whether it has announced that, and when it may
@@ -446,7 +446,7 @@ impl Members {
             let mut draft = self.draft.clone();
             if draft.join(next) && draft.check(present).is_ok() {
                 self.draft = draft;
-                self.history.push(Event::Joined);
+                self.change_log.push(Event::Joined);
                 self.changed_at.get_or_insert(time);
             }
             return;

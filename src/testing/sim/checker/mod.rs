@@ -36,6 +36,7 @@
 //! | `proof_trace` | exports the run, for the guards of the proof |
 
 mod acceptance;
+mod answers;
 mod certificates;
 mod clients;
 mod decisions;
@@ -43,7 +44,6 @@ mod disk;
 mod epochs;
 mod evidence;
 mod exposure;
-mod history;
 mod inspection;
 mod ledger;
 mod members;
@@ -76,7 +76,7 @@ pub use members::WEAK_KEY;
 
 pub(crate) use self::replay::Replay;
 pub use self::risks::Risks;
-use super::history::Event;
+use super::linearizability::Event;
 use decisions::Decisions;
 use epochs::{EpochFacts, Epochs};
 use inspection::Inspections;

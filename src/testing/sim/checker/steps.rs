@@ -1,6 +1,6 @@
 //! Checks the effects of each input: votes, records, answers and notices.
 
-use super::history::Query;
+use super::answers::Query;
 use super::ledger::votes_in;
 use super::{Checker, Invariant, Vote};
 use quorate_core::types::{Digest, ReplicaId};

@@ -3,12 +3,12 @@
 mod violations;
 
 use self::violations::VIOLATIONS;
-use super::history::Query;
+use super::answers::Query;
 use super::inspection::Observation;
 use super::ledger::{Claim, VoteKind, digest_of, votes_in};
 use super::members::id_of;
 use super::*;
-use crate::history::Action;
+use crate::linearizability::Action;
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::model::{Model, ModelSigner};
 use quorate_core::types::{ClientProcess, Digest, Span, Timestamp};

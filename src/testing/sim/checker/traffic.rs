@@ -1,7 +1,7 @@
 //! What clients have asked for, so that the answers can be judged.
 
 use super::Checker;
-use super::history::{Query, Submission};
+use super::answers::{Query, Submission};
 use super::{acceptance, sessions};
 use quorate_core::types::RequestNumber;
 use quorate_core::types::{ClientId, ClientProcess, Digest, ReplicaId};

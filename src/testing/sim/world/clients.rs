@@ -3,7 +3,7 @@
 use super::party::FOLLOWER;
 use super::watches::Mirror;
 use super::{Purpose, Task, World};
-use crate::history::{Action, Event};
+use crate::linearizability::{Action, Event};
 use crate::plan::Plan;
 use quorate_core::crypto::{PublicKey, Signer};
 use quorate_core::model::Signatures;

@@ -2,7 +2,7 @@
 //! RD-11).
 
 use super::World;
-use crate::history::{self, Action};
+use crate::linearizability::{self, Action};
 use quorate_core::random::Random;
 use quorate_core::types::Instant;
 use quorate_core::wire::Blob;
@@ -141,7 +141,7 @@ impl World {
             self.coverage.count("read from the mirror");
             let action = Action::Get(Some(value));
             let answered = Some(self.now);
-            let event = history::Event { action, asked: read.asked, answered };
+            let event = linearizability::Event { action, asked: read.asked, answered };
             self.checker.histories.entry(read.key).or_default().push(event);
         }
     }

@@ -278,7 +278,7 @@ impl World {
         self.put();
         let first = signed(self.cluster.now().first.max(1));
         let mut slow = Vec::new();
-        for _ in 0..=self.limits.histories {
+        for _ in 0..=self.limits.history_readers {
             let call = self.open_watch(|request| request.start_revision = first);
             let second =
                 WatchCreateRequest { start_revision: first, ..watch_of(&KeyRange::prefix("a/")) };

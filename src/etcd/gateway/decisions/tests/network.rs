@@ -61,8 +61,11 @@ impl World {
         let unended = self.exchanges.values().filter(|exchange| exchange.failed_at.is_none());
         let lists = unended.filter(|open| matches!(open.question, Question::List(_))).count();
         require!(lists <= self.limits.lists, "{lists} lists are in flight");
-        let histories = self.topics().filter(|topic| !topic.follows_revisions).count();
-        require!(histories <= self.limits.histories, "{histories} watches read the history");
+        let history_readers = self.topics().filter(|topic| !topic.follows_revisions).count();
+        require!(
+            history_readers <= self.limits.history_readers,
+            "{history_readers} watches read the history"
+        );
         let feeds = self.topics().filter(|topic| topic.keys == KeyRange::all()).count();
         require!(feeds <= 1, "the watches do not share one feed");
     }

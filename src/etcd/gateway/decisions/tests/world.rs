@@ -79,9 +79,9 @@ impl Model for World {
             answer_bytes: random.one_of(&[20, 400, LARGE]),
             checks: random.one_of(&[1, 2, 32]),
             lists: random.one_of(&[1, 2, 256]),
-            histories: random.one_of(&[1, 2, 8]),
+            history_readers: random.one_of(&[1, 2, 8]),
             silent_watches: random.one_of(&[3, 16]),
-            histories_of_stream: random.one_of(&[1, 2]),
+            history_readers_of_stream: random.one_of(&[1, 2]),
         };
         let theme = random.one_of(&[Theme::Reads, Theme::Watches, Theme::Locks, Theme::All]);
         narrate!("{theme:?}, {limits:?}");

@@ -5,12 +5,12 @@
 //! goes on only when its client has taken the answer. So a slow client keeps its changes in the feed
 //! or in the store, and not here.
 
-mod histories;
+mod history_readers;
 mod progress;
 mod requests;
 mod watcher;
 
-pub(super) use histories::Histories;
+pub(super) use history_readers::HistoryReaders;
 
 use super::context::{Actor, Event};
 use super::feeds::{Found, Missing};
@@ -138,7 +138,7 @@ impl Stream {
                 }
             }
         }
-        self.start_histories(shared);
+        self.start_history_readers(shared);
     }
 
     fn begin_round(&mut self, shared: &mut Shared) {

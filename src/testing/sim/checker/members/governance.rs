@@ -4,7 +4,7 @@
 //! vote that it should not, gives another result.
 
 use super::Members;
-use super::history::Event;
+use super::staleness::Event;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
@@ -143,7 +143,7 @@ impl Governance {
 
 impl Members {
     pub fn basis(&self) -> Basis {
-        self.history.latest()
+        self.change_log.latest()
     }
 
     /// The store after the latest command, if that has changed it.
@@ -173,7 +173,7 @@ impl Members {
         for time in times.chain(self.governance.paid.values_mut()) {
             *time = time.saturating_sub(from - to);
         }
-        self.history.push(Event::TimeSetBack);
+        self.change_log.push(Event::TimeSetBack);
     }
 
     pub fn overview(&self, time: u64) -> Overview {
@@ -187,7 +187,7 @@ impl Members {
             end: self.end.map(Seq),
             time: Timestamp(time),
             admins: admins.clone(),
-            basis: self.history.latest(),
+            basis: self.change_log.latest(),
             next_serials: admins
                 .names
                 .iter()
@@ -218,7 +218,7 @@ impl Members {
         if opened.proposal.expires.0 <= time {
             return ProposalStatus::Expired;
         }
-        self.history
+        self.change_log
             .staleness(&opened.proposal)
             .map_or(opened.status.clone(), ProposalStatus::Stale)
     }
@@ -249,7 +249,7 @@ impl Members {
     fn open(&mut self, signed: &SignedProposal, time: u64) -> Result<Opened, CommandRefusal> {
         let proposal = &signed.proposal;
         let ProposalId { proposer, serial } = &proposal.id;
-        if let Some(staleness) = self.history.staleness(proposal) {
+        if let Some(staleness) = self.change_log.staleness(proposal) {
             return Err(CommandRefusal::Stale(staleness));
         }
         if proposal.admins != self.governance.admins {
@@ -353,7 +353,7 @@ impl Members {
         match self.apply(&proposal.changes, Some(proposal), at) {
             Ok(applied) => {
                 if !is_owners_decision(proposal) {
-                    self.history.push(Event::Approved(proposal.changes.to_vec()));
+                    self.change_log.push(Event::Approved(proposal.changes.to_vec()));
                 }
                 ProposalStatus::Executed(applied)
             }

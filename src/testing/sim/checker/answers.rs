@@ -3,8 +3,8 @@
 use super::ledger::VoteContent;
 use super::replay::StateSummary;
 use super::{Checker, Invariant};
-use crate::history as clients;
-use crate::history::Judgement;
+use crate::linearizability as clients;
+use crate::linearizability::Judgement;
 use quorate_core::types::{ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber};
 use quorate_core::wire::Blob;
 use quorate_kv::invariants::Bookkeeping;

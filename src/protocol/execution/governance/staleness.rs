@@ -1,7 +1,7 @@
 //! Makes an approval valid only for the state that its approver saw (GV-8).
 //!
 //! A comparison of values cannot do that: a policy that was lifted and set again looks as it did.
-//! So the state keeps a short history of *what* was changed. A proposal names the latest entry at
+//! So the state keeps a short log of *what* was changed. A proposal names the latest entry at
 //! the time at which it was written, its basis. It is stale as soon as a later entry has one of the
 //! subjects on which it depends. Nothing removes an entry that follows a known basis, so a stale
 //! proposal never becomes valid again.
@@ -38,7 +38,7 @@ fn append(registry: &mut Registry<'_>, entry: &Entry) {
     store(registry, LATEST, &entry.basis);
 }
 
-/// Starts the history of a new or restored cluster.
+/// Starts the log of a new or restored cluster.
 pub(crate) fn begin(registry: &mut Registry<'_>, cluster: &ClusterId) {
     append(registry, &Entry { basis: Basis::first(cluster), changed: List::default() });
 }

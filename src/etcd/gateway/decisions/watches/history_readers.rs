@@ -15,19 +15,19 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// Limits such watches for all streams together.
 #[derive(Default)]
-pub(crate) struct Histories {
+pub(crate) struct HistoryReaders {
     open: BTreeSet<Actor>,
     waiting: VecDeque<(Actor, Topic)>,
 }
 
-impl Histories {
+impl HistoryReaders {
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.open.is_empty() && self.waiting.is_empty()
     }
 
     fn open(&mut self, actor: Actor, topic: Topic, context: &mut Context) {
-        if self.open.len() < context.limits.histories {
+        if self.open.len() < context.limits.history_readers {
             self.open.insert(actor);
             context.ask(actor, Question::Watch(topic));
         } else {
@@ -52,8 +52,8 @@ impl Stream {
         self.behind.push_back(id);
     }
 
-    pub(super) fn start_histories(&mut self, shared: &mut Shared) {
-        while self.reading.len() < shared.context.limits.histories_of_stream
+    pub(super) fn start_history_readers(&mut self, shared: &mut Shared) {
+        while self.reading.len() < shared.context.limits.history_readers_of_stream
             && let Some(id) = self.behind.pop_front()
         {
             if self
@@ -73,7 +73,7 @@ impl Stream {
         watcher.source = Source::History;
         let previous = Vec::from_iter(watcher.wants_previous.then(KeyRange::all));
         let topic = Topic { keys: watcher.keys.clone(), after, previous, follows_revisions: false };
-        shared.histories.open(Actor::History(self.call, id), topic, &mut shared.context);
+        shared.history_readers.open(Actor::History(self.call, id), topic, &mut shared.context);
     }
 
     pub(in crate::decisions) fn on_history(
@@ -83,13 +83,13 @@ impl Stream {
         shared: &mut Shared,
     ) -> Next {
         let actor = Actor::History(self.call, id);
-        let Shared { histories, context, .. } = shared;
-        let was_watching = histories.open.contains(&actor);
+        let Shared { history_readers, context, .. } = shared;
+        let was_watching = history_readers.open.contains(&actor);
 
         // A client may stop receiving. Such clients must not hold all places.
-        let is_crowded = histories.open.len() >= context.limits.histories / 2;
+        let is_crowded = history_readers.open.len() >= context.limits.history_readers / 2;
         if is_crowded || !matches!(event, Event::Reply(Reply::Changes(..))) {
-            histories.close(actor, context);
+            history_readers.close(actor, context);
         }
         self.watcher(id).source = match event {
             Event::Reply(Reply::Changes(changes, through)) => Source::Fetched(changes, through),
@@ -119,7 +119,7 @@ impl Stream {
             Transition::WatchCatchesUp.note();
             self.stop_reading(id, shared);
             self.woken.insert(id);
-        } else if shared.histories.open.contains(&actor) {
+        } else if shared.history_readers.open.contains(&actor) {
             Transition::HistoryContinues.note();
             self.watcher(id).source = Source::History;
             shared.context.continue_watch(actor, through);
@@ -131,17 +131,17 @@ impl Stream {
 
     pub(super) fn stop_reading(&mut self, id: i64, shared: &mut Shared) {
         if self.reading.remove(&id) {
-            shared.histories.close(Actor::History(self.call, id), &mut shared.context);
+            shared.history_readers.close(Actor::History(self.call, id), &mut shared.context);
         }
     }
 
-    pub(in crate::decisions) fn end_histories(
+    pub(in crate::decisions) fn end_history_readers(
         self,
-        histories: &mut Histories,
+        history_readers: &mut HistoryReaders,
         context: &mut Context,
     ) {
         for id in self.reading {
-            histories.close(Actor::History(self.call, id), context);
+            history_readers.close(Actor::History(self.call, id), context);
         }
     }
 }

@@ -15,7 +15,7 @@ pub(super) enum Event {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct History {
+pub(super) struct ChangeLog {
     /// The hash chain that includes the current batch.
     pub(super) chain: Digest,
     /// The first basis, and that after each event.
@@ -23,9 +23,9 @@ pub(super) struct History {
     events: Vec<Event>,
 }
 
-impl History {
-    pub(super) fn new(chain: Digest) -> History {
-        History { chain, bases: vec![Basis { position: 0, chain }], events: Vec::new() }
+impl ChangeLog {
+    pub(super) fn new(chain: Digest) -> ChangeLog {
+        ChangeLog { chain, bases: vec![Basis { position: 0, chain }], events: Vec::new() }
     }
 
     pub(super) fn push(&mut self, event: Event) {
