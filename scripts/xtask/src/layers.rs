@@ -23,7 +23,7 @@ const PROTOCOL: &str = "src/protocol";
 const TESTING: &str = "src/testing";
 
 /// It shares a crate with the tasks that run it, so no dependency can keep I/O out of it.
-const GATEWAY_DECISIONS: &str = "src/etcd/gateway/decisions";
+const GATEWAY_DECISIONS: &str = "src/etcd/gateway/state_machine";
 const SIGNS_OF_IO: [&str; 8] =
     ["tokio", "async ", "::now(", ".elapsed(", "std::fs", "std::thread", "Mutex", "crate::tasks"];
 

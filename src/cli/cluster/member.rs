@@ -1,7 +1,7 @@
 //! `quorate member`: the replicas of a running cluster.
 
 use super::proposing::{Proposing, query_overview};
-use super::requests::{Fingerprint, NewRequest, require_writable};
+use super::request_files::{Fingerprint, NewRequest, require_writable};
 use crate::commands::start_command;
 use crate::globals::Globals;
 use crate::{Failure, files};

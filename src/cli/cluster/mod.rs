@@ -11,6 +11,6 @@ pub mod party;
 pub mod policy;
 pub mod proposal;
 mod proposing;
-mod requests;
+mod request_files;
 mod rights;
 pub mod status;

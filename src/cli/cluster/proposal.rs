@@ -1,7 +1,7 @@
 //! `quorate proposal`: the changes that wait for administrators, and their votes.
 
 use super::proposing::{print_proposal, with_submitter};
-use super::requests::confirm;
+use super::request_files::confirm;
 use crate::audit::offline::{NO_CLUSTER_FILE, configuration};
 use crate::globals::Globals;
 use crate::{Failure, files};

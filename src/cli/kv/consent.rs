@@ -6,7 +6,7 @@ use crate::globals::Globals;
 use crate::output::{Reader, is_confirmed};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::items::{ListedRequest, RequestReport, describe_awaited, quote_key};
+use quorate_admin::store_output::{ListedRequest, RequestReport, describe_awaited, quote_key};
 use quorate_client::{ChangeRequest, Edit, RequestStatus, Requested};
 use quorate_kv::{ConsentOperation, KvOperation};
 use quorate_message::describe::names;

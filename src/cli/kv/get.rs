@@ -7,7 +7,7 @@ use crate::Failure;
 use crate::globals::{Globals, Saved};
 use crate::output::{Output, print, print_json, print_value};
 use clap::Args;
-use quorate_admin::items::{ItemJson, Writers};
+use quorate_admin::store_output::{ItemJson, Writers};
 use quorate_client::{Error, ReadMode, ReadResult};
 use quorate_kv::{Action, Item, KvOperation, KvOutcome, Range};
 use quorate_session::ReadSource;

@@ -5,7 +5,7 @@ use crate::Failure;
 use crate::globals::Globals;
 use crate::output::{Output, Reader, print};
 use clap::Args;
-use quorate_admin::items::{change_header, history_line};
+use quorate_admin::store_output::{change_header, history_line};
 use quorate_client::{Denial, Error, KeyValueClient, KvRefusal};
 use quorate_kv::{HistoryLine, HistoryPage, HistoryQuery, KvOperation, KvOutcome};
 use quorate_receipt::Describe;

@@ -7,7 +7,7 @@ use crate::globals::Globals;
 use crate::output::{Output, print, print_json};
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::items::{ItemJson, KeyJson, Listing, Writers, display_bytes};
+use quorate_admin::store_output::{ItemJson, KeyJson, Listing, Writers, display_bytes};
 use quorate_client::{Error, Item, KeyRange, Range};
 use serde::Serialize;
 use std::ffi::OsString;

@@ -1,7 +1,7 @@
 //! `quorate lock`: runs a command while holding a lock.
 
 use super::args::bytes;
-use super::descendants::{Descendants, is_in_foreground, release_ended};
+use super::child_processes::{Descendants, is_in_foreground, release_ended};
 use crate::Failure;
 use crate::globals::Globals;
 use crate::signals::Stops;

@@ -2,10 +2,10 @@
 
 pub mod args;
 pub mod call;
+mod child_processes;
 pub mod compact;
 pub mod consent;
 pub mod del;
-mod descendants;
 pub mod elect;
 pub mod get;
 pub mod history;

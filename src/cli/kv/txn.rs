@@ -3,7 +3,7 @@
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::Args;
-use quorate_admin::items::{ItemJson, quote_truncated};
+use quorate_admin::store_output::{ItemJson, quote_truncated};
 use quorate_client::{Seq, TxnResult};
 use quorate_kv::{
     Action, Block, Compare, Delete, Item, KvOperation, KvOutcome, Range, Relation, Target,

@@ -5,7 +5,9 @@ use crate::Failure;
 use crate::globals::Globals;
 use crate::output::{Output, Reader, json_in_ascii, print_to_reader};
 use clap::Args;
-use quorate_admin::items::{EventJson, PreviousValue, Writers, display_bytes, learn_writers_of};
+use quorate_admin::store_output::{
+    EventJson, PreviousValue, Writers, display_bytes, learn_writers_of,
+};
 use quorate_client::{Event, KeyRange, KeyValueClient};
 use quorate_core::hex::hex;
 use serde::Serialize;

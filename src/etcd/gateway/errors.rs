@@ -1,6 +1,6 @@
 //! etcd's errors. Clients compare their texts and codes, so both must be exact.
 
-use crate::decisions::retry::Retry;
+use crate::state_machine::retry::Retry;
 use quorate_client::Error;
 use quorate_kv::{KvRefusal, LimitError, PolicyError, ProgramError};
 use quorate_net::refusal::Counters;

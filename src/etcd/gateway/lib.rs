@@ -5,12 +5,12 @@
 //! `docs/reference/etcd.md` lists its calls, and the differences from etcd.
 //!
 //! ```text
-//! application ─▶ server ─▶ methods ─▶ decisions ◀─▶ tasks ─▶ cluster
+//! application ─▶ server ─▶ methods ─▶ state_machine ◀─▶ tasks ─▶ cluster
 //! ```
 //!
 //! | module | contains |
 //! | --- | --- |
-//! | `decisions` | state machines without I/O: the mirror, watches, locks, health, and who may call |
+//! | `state_machine` | state machines without I/O: the mirror, watches, locks, health, and who may call |
 //! | `tasks` | carries their questions to the cluster, and runs their timers |
 //! | `methods` | etcd's methods, and those for receipts, consent and programs |
 //! | `server` | sockets, TLS, HTTP and JSON: the way from a connection to a method |
@@ -19,11 +19,11 @@
 //! | `metrics` | what Prometheus reads |
 
 mod convert;
-mod decisions;
 mod errors;
 mod methods;
 mod metrics;
 mod server;
+mod state_machine;
 mod tasks;
 
 pub use server::access::{Password, Security, ServeError, TlsFiles, UserName, Users, UsersError};
@@ -31,14 +31,14 @@ pub use server::access::{Password, Security, ServeError, TlsFiles, UserName, Use
 pub use server::fuzzing;
 pub use server::socket::{PrivateSocket, SocketError};
 
-use decisions::Limits;
 use metrics::Metrics;
-use quorate_admin::items::Writers;
+use quorate_admin::store_output::Writers;
 use quorate_client::KeyValueClient;
 use quorate_client::internal::{current_epoch, request_timeout};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::Digest;
 use quorate_net::refusal::Counters;
+use state_machine::Limits;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 use tasks::Driver;

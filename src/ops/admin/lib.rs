@@ -9,5 +9,5 @@ pub mod evidence;
 pub mod founding;
 pub mod governance;
 pub mod health;
-pub mod items;
 pub mod leases;
+pub mod store_output;

@@ -4,7 +4,7 @@ use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use quorate_admin::items::{EventJson, ItemJson, Writers};
+use quorate_admin::store_output::{EventJson, ItemJson, Writers};
 use quorate_client::{Error, KeyRange, Range, ReadMode};
 use quorate_core::hex::{hex, unhex};
 use quorate_core::types::ClientId;

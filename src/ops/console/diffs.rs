@@ -1,7 +1,7 @@
 //! The diffs of one proposal or change request, of a size that a browser can draw.
 
 use quorate_admin::governance::rights::RightsChange;
-use quorate_admin::items::DiffLine;
+use quorate_admin::store_output::DiffLine;
 use quorate_message::parameters::ParameterChange;
 use quorate_message::{Change, ClientChange};
 use serde::Serialize;

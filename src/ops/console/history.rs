@@ -4,7 +4,7 @@ use super::data::{learn_writers, parse_key};
 use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
-use quorate_admin::items::{HistoryJson, ItemJson};
+use quorate_admin::store_output::{HistoryJson, ItemJson};
 use quorate_client::HistoryQuery;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -39,7 +39,7 @@ use axum::routing::{get, post};
 use monitor::Monitor;
 use quorate_admin::evidence::Accused;
 use quorate_admin::health::Observer;
-use quorate_admin::items::Writers;
+use quorate_admin::store_output::Writers;
 use quorate_client::internal::{ClientConfig, follow_epochs};
 use quorate_client::{Client, ClientBuilder, ConnectError, KeyValueClient};
 use quorate_config::ConfigError;

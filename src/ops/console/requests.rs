@@ -8,7 +8,7 @@ use super::diffs::{Diff, describe_edit};
 use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
-use quorate_admin::items::{ListedRequest, RequestReport, quote_key};
+use quorate_admin::store_output::{ListedRequest, RequestReport, quote_key};
 use quorate_client::{ChangeRequest, RequestStatus};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;

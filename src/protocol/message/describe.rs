@@ -3,11 +3,11 @@
 //! A description depends only on the change, destructures all of it, and is one line of printable
 //! ASCII. Bytes that others chose are quoted, and contain no space: so they cannot pose as words.
 
-use super::parameters::Parameters;
-use super::proposal::{Approvers, Change, ChangeRecord, ClientChange, ReplicaRef};
-use super::requests::{
+use super::key_requests::{
     AdminRequest, ClientRequest, PartyRequest, ReplicaRequest, replica_fingerprint,
 };
+use super::parameters::Parameters;
+use super::proposal::{Approvers, Change, ChangeRecord, ClientChange, ReplicaRef};
 use quorate_core::name::Name;
 use quorate_state::{Amendment, KeyRange, Policy, Reassignment, Right, Rights};
 use std::fmt;

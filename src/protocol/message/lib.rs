@@ -27,6 +27,7 @@ pub mod epoch;
 mod evidence;
 mod executed;
 pub mod genesis;
+mod key_requests;
 mod ledger;
 pub mod new_view;
 pub mod origin;
@@ -34,7 +35,6 @@ mod packed_new_view;
 pub mod parameters;
 pub mod proposal;
 mod reject;
-mod requests;
 pub mod response;
 pub mod stream;
 mod time_shares;
@@ -69,6 +69,7 @@ pub use epoch::{ActiveEpoch, Configuration, Contact, EpochProof, Member, Verifie
 pub use evidence::SavedEvidence;
 pub use executed::ExecutedOperation;
 pub use genesis::{ClientProfile, Genesis, VerifiedGenesis};
+pub use key_requests::{AdminRequest, ClientRequest, PartyKeys, PartyRequest, ReplicaRequest};
 pub use ledger::{LEDGER_PART_BYTES, LedgerQuery, LedgerRecord, LedgerResponse, state_records};
 pub use origin::Origin;
 pub use parameters::Parameters;
@@ -77,7 +78,6 @@ pub use proposal::{
     ClientChange, ProposalId, ProposalStanding, ProposalStatus, ReplicaRef, SignedProposal,
 };
 pub use reject::Reject;
-pub use requests::{AdminRequest, ClientRequest, PartyKeys, PartyRequest, ReplicaRequest};
 pub use response::ResponseHead;
 pub use time_shares::TimeShares;
 pub use transport::{Marker, Offer};

@@ -7,9 +7,9 @@
 use super::admins::{Admins, MAX_ADMINS};
 use super::basis::{Basis, Staleness};
 use super::command::CommandRefusal;
+use super::key_requests::{AdminRequest, ClientRequest, PartyRequest};
 use super::parameters::Parameters;
 use super::reject::Reject;
-use super::requests::{AdminRequest, ClientRequest, PartyRequest};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{Check, ClusterId, PublicKey, Signature, Signer, statement};
 use quorate_core::name::Name;

@@ -1,7 +1,7 @@
 //! Creates a client's keys, proposes them, and writes its configuration.
 
 use crate::cluster::proposing::{Proposing, print_proposal};
-use crate::cluster::requests::{Fingerprint, NewRequest, require_writable};
+use crate::cluster::request_files::{Fingerprint, NewRequest, require_writable};
 use crate::globals::Globals;
 use crate::{Failure, binary_name, files};
 use clap::Args;

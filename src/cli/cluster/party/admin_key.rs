@@ -1,7 +1,7 @@
 //! Creates and replaces the key with which a party approves proposals.
 
 use crate::cluster::proposing::Proposing;
-use crate::cluster::requests::{NewRequest, confirm, require_writable};
+use crate::cluster::request_files::{NewRequest, confirm, require_writable};
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::Args;

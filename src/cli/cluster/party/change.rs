@@ -3,7 +3,7 @@
 use super::admin_key::load_confirmed_key;
 use crate::Failure;
 use crate::cluster::proposing::{Approvals, Proposing};
-use crate::cluster::requests::confirm;
+use crate::cluster::request_files::confirm;
 use crate::globals::Globals;
 use clap::{Args, Subcommand};
 use quorate_admin::founding::load_party;

@@ -1,6 +1,6 @@
 //! Creates and signs a party file.
 
-use crate::cluster::requests::{Fingerprint, NewRequest};
+use crate::cluster::request_files::{Fingerprint, NewRequest};
 use crate::cluster::rights::RightsArgs;
 use crate::globals::Globals;
 use crate::{Failure, binary_name, files};

@@ -2,7 +2,7 @@
 
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::health::{Checkup, Health, Replicas, Row, rounded_span};
-use quorate_admin::items::{display_bytes, quote_truncated};
+use quorate_admin::store_output::{display_bytes, quote_truncated};
 
 pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     let replicas = &health.replicas;

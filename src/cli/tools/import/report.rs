@@ -1,6 +1,6 @@
 //! The plan and the result of an import, as text and as JSON.
 
-use quorate_admin::items::KeyJson;
+use quorate_admin::store_output::KeyJson;
 use quorate_client::Blob;
 use quorate_import::{ImportProblem, ImportSummary, KeyDifference, Plan, StoreComparison, counted};
 use serde::Serialize;

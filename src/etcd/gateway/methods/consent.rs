@@ -7,7 +7,7 @@ use crate::api::etcdserverpb as pb;
 use crate::api::mvccpb::KeyValue;
 use crate::server::json::{self, Base64};
 use crate::{Gateway, convert, errors};
-use quorate_admin::items::{ListedRequest, RequestReport, summarize_request};
+use quorate_admin::store_output::{ListedRequest, RequestReport, summarize_request};
 use quorate_client::{
     ChangeRequest, Edit, Error, KvRefusal, PolicyError, Replaced, RequestStatus, Requested,
 };

@@ -3,7 +3,7 @@
 use super::receipts::{Reply, not_null, with_receipt};
 use crate::server::json::{self, Base64};
 use crate::{Gateway, errors};
-use quorate_admin::items::HistoryJson;
+use quorate_admin::store_output::HistoryJson;
 use quorate_kv::{HistoryPage, HistoryQuery, KvOperation, KvOutcome};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
 //! etcd's methods, and those that Quorate adds. Each converts its request, passes it to the
-//! [machine](crate::decisions) or straight to the cluster, and converts the answer.
+//! [machine](crate::state_machine) or straight to the cluster, and converts the answer.
 
 mod consent;
 mod history;

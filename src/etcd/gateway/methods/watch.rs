@@ -3,7 +3,7 @@
 use super::{AnswerStream, Answers, stream};
 use crate::api::etcdserverpb::watch_server::Watch;
 use crate::api::etcdserverpb::{WatchRequest, WatchResponse};
-use crate::decisions::{Answer, Call};
+use crate::state_machine::{Answer, Call};
 use crate::{Gateway, errors};
 use futures_util::StreamExt;
 use tonic::{Request, Response, Status, Streaming};

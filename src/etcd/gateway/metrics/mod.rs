@@ -7,8 +7,8 @@ mod calls;
 mod process;
 
 use super::convert::signed;
-use super::decisions::health::Size;
 use super::errors::LIMIT_HEADER;
+use super::state_machine::health::Size;
 use super::tasks::Quorum;
 use calls::Calls;
 use http::HeaderMap;

@@ -1,6 +1,6 @@
 //! Ends calls in an outage, as [`Exposure`] says.
 
-use crate::decisions::health::outage::{self, Exposure, Patience};
+use crate::state_machine::health::outage::{self, Exposure, Patience};
 use crate::tasks::Quorum;
 use crate::{Gateway, errors};
 use futures_util::stream;

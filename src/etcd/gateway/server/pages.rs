@@ -1,7 +1,7 @@
 //! The pages for operators, at etcd's paths: health, version and metrics. They need no token.
 
 use super::{json, plain_text};
-use crate::decisions::health::{Condition, stalls};
+use crate::state_machine::health::{Condition, stalls};
 use crate::{ETCD_VERSION, Gateway};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use hyper::body::Incoming;

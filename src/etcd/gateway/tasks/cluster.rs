@@ -2,9 +2,9 @@
 
 use super::Driver;
 use crate::convert::key_value;
-use crate::decisions::health::Size;
-use crate::decisions::{Change, Machine, Page, Question, Reply, Ticket, Topic};
 use crate::errors::patiently;
+use crate::state_machine::health::Size;
+use crate::state_machine::{Change, Machine, Page, Question, Reply, Ticket, Topic};
 use quorate_client::internal::{current_epoch, probe};
 use quorate_client::{Client, Error, KeyValueClient, ReadMode};
 use quorate_kv::{KvOperation, KvOutcome, KvResult, Range};

@@ -1,7 +1,7 @@
 //! Shows the machine what arrives from the replicas (TR-4), and publishes what it concludes.
 
 use super::Driver;
-use crate::decisions::health::{Arrivals, Heard, Observation, TICK, stalls};
+use crate::state_machine::health::{Arrivals, Heard, Observation, TICK, stalls};
 use quorate_client::Client;
 use quorate_client::internal::{current_epoch, follow_epochs, member_connections};
 use quorate_core::types::{Instant, Span};

@@ -8,7 +8,7 @@ pub(crate) use cluster::size;
 pub(crate) use heartbeats::Quorum;
 
 use crate::api::etcdserverpb::WatchRequest;
-use crate::decisions::{Answer, Answered, Call, CallId, Limits, Machine, Output, Ticket};
+use crate::state_machine::{Answer, Answered, Call, CallId, Limits, Machine, Output, Ticket};
 use quorate_client::KeyValueClient;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Instant, Span};

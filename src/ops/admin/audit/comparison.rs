@@ -97,7 +97,7 @@ fn describe_fork(fork: Fork) -> Fields {
     let both = |[first_ledger, second_ledger]: [Digest; 2]| fields! { first_ledger, second_ledger };
     match fork {
         Fork::Batch(seq, digests) => fields! { first_differing_batch: seq, digests: both(digests) },
-        Fork::History(seq) => fields! { batches_differ_at_or_before: seq },
+        Fork::Chain(seq) => fields! { batches_differ_at_or_before: seq },
         Fork::State(seq, digests) => fields! { differing_checkpoint: seq, digests: both(digests) },
     }
 }

@@ -2,7 +2,9 @@
 //!
 //! Each changed key has a line. The operation itself has one unless those say what it was.
 
-use crate::items::changes::{change_header, change_line, other_line, quote_exactly, value_text};
+use crate::store_output::changes::{
+    change_header, change_line, other_line, quote_exactly, value_text,
+};
 use quorate_core::hex::hex;
 use quorate_core::types::{ClientId, Digest, Seq};
 use quorate_core::wire::Blob;

@@ -1,13 +1,13 @@
 //! Judges snapshots and ledgers that [`quorate_ledger::LedgerAudit`] verifies: what they prove,
 //! whether they are complete, who did what, and whether two of them have the same history.
 
+mod changed_clients;
 mod comparison;
 mod error;
 mod filter;
 mod lines;
 mod requirements;
 mod search;
-mod subjects;
 mod summary;
 
 pub use comparison::{ComparisonVerdict, judge};

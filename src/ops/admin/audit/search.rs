@@ -5,8 +5,8 @@
 //! confirmed.
 
 use super::OperationFilter;
+use super::changed_clients::ChangedClients;
 use super::lines::{Authors, OperationLines, summarize};
-use super::subjects::ChangedClients;
 use quorate_core::types::Seq;
 use quorate_core::wire::Blob;
 use quorate_ledger::{

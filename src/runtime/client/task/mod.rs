@@ -13,15 +13,15 @@
 //! | `failures` | the error for a call that has no result |
 //! | `members` | following the epochs |
 //! | `ledger_queries` | from a ledger to one replica, and back |
-//! | `conduct` | reporting replicas that lie |
+//! | `liars` | reporting replicas that lie |
 //! | `clock` | the session's time |
 
 mod calls;
 mod clock;
-mod conduct;
 mod connections;
 mod failures;
 mod ledger_queries;
+mod liars;
 mod members;
 mod receive;
 #[cfg(test)]
@@ -36,8 +36,8 @@ use crate::error::DisconnectedReplicas;
 use crate::subscriptions::{Subscription, Subscriptions};
 use calls::{Calls, Waiting};
 use clock::Clock;
-use conduct::Conduct;
 use ledger_queries::LedgerQueries;
+use liars::Conduct;
 use members::Membership;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Instant, ReplicaId, Span};

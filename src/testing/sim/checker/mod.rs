@@ -28,7 +28,7 @@
 //! | `sessions` | models the sessions; each operation is signed and executed once |
 //! | `timers` | no replica reports the end of a timer too early |
 //! | `traffic` | records what clients have asked for |
-//! | `history` | answers to clients match that history |
+//! | `answers` | answers to clients match that history |
 //! | `watches` | so do pages, and the events that clients accept |
 //! | `mirror` | so does what a gateway would keep and answer |
 //! | `acceptance` | clients accept only what enough members have told them |

@@ -1,8 +1,8 @@
 //! The other end of one connection.
 
 use super::{Password, Passwords, ReadLimit, Security, UserName};
-use crate::decisions::access::{Attempt, Credentials, Failure, Rules, Source, TokenError};
 use crate::server::denial::Denial;
+use crate::state_machine::access::{Attempt, Credentials, Failure, Rules, Source, TokenError};
 use http::{HeaderMap, header};
 use quorate_core::crypto::ClusterId;
 use quorate_core::sync::Mutex;

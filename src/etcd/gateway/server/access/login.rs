@@ -1,6 +1,6 @@
 //! Runs the timers and the hashes of the [`Logins`].
 
-use crate::decisions::access::{Attempt, Failure, LoginId, LoginOutput, Logins, Source};
+use crate::state_machine::access::{Attempt, Failure, LoginId, LoginOutput, Logins, Source};
 use ed25519_dalek::SigningKey;
 use quorate_core::sync::Mutex;
 use std::collections::BTreeMap;

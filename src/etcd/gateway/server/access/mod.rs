@@ -16,7 +16,7 @@
 //! gateway closes the connections that have used it. That ends every kind of call, so no method
 //! needs a check of its own.
 //!
-//! [`crate::decisions::access`] judges tokens and logins. This module has the files, threads and TLS.
+//! [`crate::state_machine::access`] judges tokens and logins. This module has the files, threads and TLS.
 //!
 //! | file | contains |
 //! | --- | --- |
@@ -34,7 +34,7 @@ mod revocation;
 mod tls;
 mod users;
 
-pub use crate::decisions::access::{Password, UserName, Users, UsersError};
+pub use crate::state_machine::access::{Password, UserName, Users, UsersError};
 pub(super) use caller::{Caller, Peer};
 pub(super) use chain::ComplexChainError;
 pub(super) use read_limit::ReadLimit;

@@ -1,6 +1,6 @@
 //! Pauses the reading of a connection whose [`Allowance`] is used up.
 
-use crate::decisions::access::Allowance;
+use crate::state_machine::access::Allowance;
 use futures_util::task::AtomicWaker;
 use quorate_net::strangers::Stranger;
 use std::task::{Context, Poll};

@@ -4,7 +4,7 @@
 //! changing a link further up the path.
 
 use super::ServeError;
-use crate::decisions::access::{Changes, POLL_INTERVAL, Stamp};
+use crate::state_machine::access::{Changes, POLL_INTERVAL, Stamp};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Reads and changes the file of users.
 
-use crate::decisions::access::{Password, Salt, UserName, Users, UsersError, Verifier};
+use crate::state_machine::access::{Password, Salt, UserName, Users, UsersError, Verifier};
 use quorate_durable::{self as durable, Access, OtherOwner};
 use std::fs::File;
 use std::io::{self, ErrorKind};

@@ -1,0 +1,334 @@
+//! The latest changes of one range of keys, and how far each subscriber has seen them.
+
+use super::previous::PreviousValues;
+use super::subscribers::{Position, Subscriber, SubscriberId, Subscribers};
+use crate::api::mvccpb::{self, event::EventType};
+use crate::convert::{key_value, signed};
+use crate::state_machine::transitions::Transition;
+use crate::state_machine::{Limits, Topic};
+use prost::Message;
+use quorate_kv::Event;
+use quorate_state::KeyRange;
+use std::collections::VecDeque;
+use std::mem::take;
+use std::ops;
+
+/// Memory of a change besides its keys and values: its slot in the queue, and up to eight
+/// allocations.
+const CHANGE_OVERHEAD: usize = 640;
+
+/// A change of a key.
+#[derive(Clone, Debug)]
+pub(crate) struct Change {
+    pub(crate) revision: u64,
+    pub(crate) event: mvccpb::Event,
+}
+
+impl From<Event> for Change {
+    fn from(Event { revision, key, item, previous, .. }: Event) -> Change {
+        let kind = if item.is_some() { EventType::Put } else { EventType::Delete };
+        let deleted = || mvccpb::KeyValue {
+            key: bytes::Bytes::from_owner(key),
+            mod_revision: signed(revision),
+            ..Default::default()
+        };
+        let kv = Some(item.map_or_else(deleted, key_value));
+        let event = mvccpb::Event { r#type: kind.into(), kv, prev_kv: previous.map(key_value) };
+        Change { revision, event }
+    }
+}
+
+impl Change {
+    pub(crate) fn key(&self) -> &[u8] {
+        self.event.kv.as_ref().map_or(&[], |kv| &kv.key)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.event.encoded_len()
+    }
+
+    fn memory(&self) -> usize {
+        CHANGE_OVERHEAD + self.bytes()
+    }
+}
+
+/// Changes for a watch.
+pub(crate) struct Found {
+    pub(crate) changes: Vec<Change>,
+    /// There are no other changes up to this revision.
+    pub(crate) through: u64,
+    /// Whether the feed has later changes.
+    pub(crate) is_cut: bool,
+}
+
+/// Why a feed cannot tell the next changes.
+pub(crate) enum Missing {
+    /// They are older than the feed.
+    Old,
+    /// The gateway may not read these keys any more.
+    Forbidden,
+}
+
+pub(crate) struct Feed {
+    keys: KeyRange,
+    limits: Limits,
+    /// All later changes, up to `through`, are here.
+    after: u64,
+    through: u64,
+    changes: VecDeque<Change>,
+    bytes: usize,
+    /// The revision that was last seen to be the oldest, and its memory.
+    oldest: (u64, usize),
+    previous: PreviousValues,
+    subscribers: Subscribers,
+    is_forbidden: bool,
+}
+
+impl Feed {
+    pub(super) fn new(keys: KeyRange, after: u64, limits: Limits) -> Feed {
+        Feed {
+            keys,
+            limits,
+            after,
+            through: after,
+            changes: VecDeque::new(),
+            bytes: 0,
+            oldest: (0, 0),
+            previous: PreviousValues::default(),
+            subscribers: Subscribers::default(),
+            is_forbidden: false,
+        }
+    }
+
+    pub(crate) fn keys(&self) -> &KeyRange {
+        &self.keys
+    }
+
+    /// All changes up to this revision are known.
+    pub(crate) fn through(&self) -> u64 {
+        self.through
+    }
+
+    pub(crate) fn is_forbidden(&self) -> bool {
+        self.is_forbidden
+    }
+
+    /// The watch in the cluster that continues the changes.
+    pub(super) fn topic(&self) -> Topic {
+        Topic {
+            keys: self.keys.clone(),
+            after: self.through,
+            previous: self.previous.ranges(),
+            follows_revisions: true,
+        }
+    }
+
+    /// Returns whether that watch must start again, for other previous values.
+    pub(super) fn update_previous(&mut self) -> bool {
+        let wanting = self.subscribers.all().filter(|subscriber| subscriber.wants_previous);
+        self.previous.update(wanting.map(|subscriber| &subscriber.keys), self.through)
+    }
+
+    /// Adds the changes of whole revisions. Returns the subscribers that they concern.
+    pub(super) fn add(&mut self, changes: Vec<Change>, through: u64) -> Vec<SubscriberId> {
+        let revisions = changes.chunk_by(|one, other| one.revision == other.revision);
+        for (index, change) in revisions.flat_map(|changes| changes.iter().enumerate()) {
+            self.subscribers.on_change(change.key(), Position { revision: change.revision, index });
+        }
+        self.bytes += changes.iter().map(Change::memory).sum::<usize>();
+        self.changes.extend(changes);
+        self.through = through;
+        self.evict();
+        take(&mut self.subscribers.woken).into_iter().collect()
+    }
+
+    /// Begins again after a revision. Returns all subscribers, because any may have missed a change.
+    pub(super) fn skip_to(&mut self, after: u64) -> Vec<SubscriberId> {
+        for subscriber in self.subscribers.all() {
+            subscriber.add_unseen(Position::start_of(self.through + 1), Position::end_of(after));
+        }
+        self.after = after;
+        self.through = after;
+        self.changes = VecDeque::new();
+        self.bytes = 0;
+        self.subscribers.ids().collect()
+    }
+
+    /// Returns all subscribers.
+    pub(super) fn forbid(&mut self) -> Vec<SubscriberId> {
+        self.is_forbidden = true;
+        self.subscribers.ids().collect()
+    }
+
+    /// Forgets the oldest revisions while the feed is too large.
+    fn evict(&mut self) {
+        while self.bytes > self.limits.feed_bytes
+            && let Some(revision) = self.changes.front().map(|change| change.revision)
+        {
+            let count = self.changes.partition_point(|change| change.revision == revision);
+            if self.oldest.0 != revision {
+                self.oldest = (revision, self.changes.range(..count).map(Change::memory).sum());
+            }
+            if self.bytes <= self.limits.feed_bytes + self.oldest.1.min(self.limits.revision_bytes)
+            {
+                return;
+            }
+            Transition::FeedEvictsARevision.note();
+            self.changes.drain(..count);
+            self.after = revision;
+            self.bytes -= self.oldest.1;
+        }
+    }
+
+    /// The changes of these keys from a revision on, as many as fit into an answer.
+    pub(crate) fn changes(&self, keys: &KeyRange, next: u64) -> Result<Found, Missing> {
+        self.changes_in(keys, (Position::start_of(next), Position::end_of(u64::MAX)))
+    }
+
+    /// The changes of these keys between two positions, as many as fit into an answer.
+    fn changes_in(&self, keys: &KeyRange, span: (Position, Position)) -> Result<Found, Missing> {
+        if self.is_forbidden {
+            return Err(Missing::Forbidden);
+        }
+        if span.0.revision <= self.after {
+            return Err(Missing::Old);
+        }
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        let mut last = 0;
+        for change in self.changes.range(self.indices(span)) {
+            if bytes > self.limits.answer_bytes && change.revision > last {
+                return Ok(Found { changes, through: last, is_cut: true });
+            }
+            last = change.revision;
+            if keys.contains(change.key()) {
+                bytes += change.bytes();
+                changes.push(change.clone());
+            }
+        }
+        Ok(Found { changes, through: self.through, is_cut: false })
+    }
+
+    /// The indices in `changes` from one position up to and including another.
+    fn indices(&self, (first, last): (Position, Position)) -> ops::Range<usize> {
+        let index_of = |revision, index: usize| {
+            let start = self.changes.partition_point(|change| change.revision < revision);
+            let end = self.changes.partition_point(|change| change.revision <= revision);
+            start.saturating_add(index).min(end)
+        };
+        let start = index_of(first.revision, first.index);
+        start..index_of(last.revision, last.index.saturating_add(1)).max(start)
+    }
+}
+
+/// Subscribers.
+impl Feed {
+    pub(super) fn has_subscribers(&self) -> bool {
+        self.subscribers.ids().next().is_some()
+    }
+
+    pub(super) fn subscribe(
+        &mut self,
+        id: SubscriberId,
+        keys: KeyRange,
+        next: u64,
+        wants_previous: bool,
+    ) {
+        let span = (Position::start_of(next), Position::end_of(self.through));
+        let unseen = (next <= self.through).then_some(span);
+        self.subscribers.add(id, Subscriber { keys, wants_previous, next, unseen });
+    }
+
+    pub(super) fn unsubscribe(&mut self, id: SubscriberId) {
+        self.subscribers.remove(id);
+    }
+
+    /// The first revision at which a subscriber may have a change that it has not seen.
+    pub(crate) fn next_for(&mut self, id: SubscriberId) -> u64 {
+        self.unseen(id).0.revision
+    }
+
+    /// Notes that a subscriber has seen all changes up to a revision.
+    pub(crate) fn advance(&mut self, id: SubscriberId, through: u64) {
+        let Subscriber { next, unseen, .. } = self.subscribers.get(id);
+        *next = (through + 1).max(*next);
+        unseen.take_if(|(_, last)| last.revision < *next);
+    }
+
+    /// The changes from [`Feed::next_for`] on, if the feed has them in the form that is wanted.
+    pub(crate) fn changes_for(&mut self, id: SubscriberId) -> Result<Found, Missing> {
+        let span = self.unseen(id);
+        let subscriber = self.subscribers.get(id);
+        let keys = subscriber.keys.clone();
+        let wants_previous = subscriber.wants_previous;
+        let found = self.changes_in(&keys, span)?;
+        if wants_previous
+            && let Some(first) = found.changes.first()
+            && self.previous.known_after(&keys).is_none_or(|after| after >= first.revision)
+        {
+            Transition::FeedLacksPreviousValues.note();
+            return Err(Missing::Old);
+        }
+        Ok(found)
+    }
+
+    /// The positions at which a subscriber may have changes. There may be none.
+    fn unseen(&mut self, id: SubscriberId) -> (Position, Position) {
+        let Subscriber { next, unseen, .. } = self.subscribers.get(id);
+        let none = (Position::start_of(self.through + 1), Position::end_of(self.through));
+        let (first, last) = unseen.filter(|(_, last)| last.revision >= *next).unwrap_or(none);
+        (first.max(Position::start_of(*next)), last)
+    }
+}
+
+/// What a feed costs. The model judges only its answers.
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state_machine::CallId;
+
+    const MAX_FEED_BYTES: usize = Limits::DEFAULT.feed_bytes;
+
+    fn feed() -> Feed {
+        Feed::new(KeyRange::all(), 0, Limits::DEFAULT)
+    }
+
+    fn change(revision: u64, key: &str) -> Change {
+        Change::from(Event { revision, key: key.into(), item: None, previous: None, writer: None })
+    }
+
+    #[test]
+    fn watch_examines_only_its_part_of_a_large_revision() {
+        let mut feed = feed();
+        let watch = (CallId(0), 0);
+        feed.subscribe(watch, KeyRange::prefix(b"50"), 1, false);
+        let deleted = (100..1_000).map(|number| change(2, &number.to_string()));
+        feed.add([change(1, "a")].into_iter().chain(deleted).chain([change(3, "a")]).collect(), 3);
+        let span = feed.unseen(watch);
+        assert_eq!(feed.indices(span).len(), 10);
+    }
+
+    #[test]
+    fn large_revision_stays_until_later_changes_fill_the_feed() {
+        let mut feed = feed();
+        let count = MAX_FEED_BYTES / CHANGE_OVERHEAD + 1;
+        let has = |feed: &Feed, revision| feed.changes(&KeyRange::single(b"b"), revision).is_ok();
+        feed.add(vec![change(1, "a"); count], 1);
+        feed.add(vec![change(2, "a")], 2);
+        assert!(has(&feed, 1));
+        feed.add(vec![change(3, "a"); count], 3);
+        assert_eq!([1, 2, 3].map(|revision| has(&feed, revision)), [false, false, true]);
+        assert!(feed.bytes < 2 * MAX_FEED_BYTES);
+    }
+
+    #[test]
+    fn small_changes_count_with_their_memory() {
+        let mut feed = feed();
+        let last = (MAX_FEED_BYTES / size_of::<Change>()) as u64;
+        let change = |revision| Change { revision, event: mvccpb::Event::default() };
+        feed.add((1..=last).map(change).collect(), last);
+        assert!(feed.changes.len() * 2 * size_of::<Change>() <= MAX_FEED_BYTES);
+        assert!(matches!(feed.changes(&KeyRange::all(), 1), Err(Missing::Old)));
+        assert_eq!(feed.bytes, feed.changes.iter().map(Change::memory).sum::<usize>());
+    }
+}

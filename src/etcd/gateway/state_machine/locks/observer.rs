@@ -1,0 +1,99 @@
+//! Tells the leader of an election: once, or again after each change of it.
+
+use super::Trigger;
+use crate::convert::key_value;
+use crate::errors;
+use crate::state_machine::context::{Actor, Event};
+use crate::state_machine::machine::{Next, Shared};
+use crate::state_machine::transitions::Transition;
+use crate::state_machine::{Answer, CallId, PAUSE, Question, Reply};
+use bytes::Bytes;
+use quorate_client::Error;
+use quorate_kv::{Action, Item, KvOperation, KvOutcome, Range};
+use quorate_session::lease::{is_in_queue, queue};
+use tonic::Status;
+
+enum Stage {
+    ReadingOldestKey,
+    /// The oldest key under the name belongs to no candidate.
+    ReadingAllKeys,
+    AwaitingChange(Trigger),
+}
+
+pub(in crate::state_machine) struct Observer {
+    call: CallId,
+    name: Bytes,
+    is_stream: bool,
+    /// When the key that was sent last had been modified.
+    sent: Option<u64>,
+    stage: Stage,
+}
+
+impl Observer {
+    pub(crate) fn once(call: CallId, name: Bytes) -> Observer {
+        Observer { call, name, is_stream: false, sent: None, stage: Stage::ReadingOldestKey }
+    }
+
+    pub(crate) fn for_ever(call: CallId, name: Bytes) -> Observer {
+        Observer { is_stream: true, ..Observer::once(call, name) }
+    }
+
+    pub(crate) fn on_event(&mut self, event: Event, shared: &mut Shared) -> Next {
+        match event {
+            Event::Start | Event::Timer => self.read(Stage::ReadingOldestKey, shared),
+            Event::Reply(Reply::Executed(revision, KvOutcome::Range { items, .. })) => {
+                self.on_keys(revision, items.0, shared)
+            }
+            Event::Reply(_) => Next::refuse(errors::unexpected()),
+            Event::Failed(error) if self.is_stream && !matches!(error, Error::Service(_)) => {
+                Transition::ObserverOutlastsAFailure.note();
+                shared.context.set_timer(Actor::Call(self.call), PAUSE);
+                Next::Wait
+            }
+            Event::Failed(error) => Next::fail(&error),
+            _ => self.await_change(shared),
+        }
+    }
+
+    fn read(&mut self, stage: Stage, shared: &mut Shared) -> Next {
+        let limit = if matches!(stage, Stage::ReadingOldestKey) { 1 } else { 0 };
+        let read = KvOperation::Do(Action::Range(Range { limit, ..queue(&self.name) }));
+        shared.context.ask(Actor::Call(self.call), Question::Order(read));
+        self.stage = stage;
+        Next::Wait
+    }
+
+    fn on_keys(&mut self, revision: u64, items: Vec<Item>, shared: &mut Shared) -> Next {
+        let may_have_more = !items.is_empty() && matches!(self.stage, Stage::ReadingOldestKey);
+        let leader = items.into_iter().find(|item| is_in_queue(&self.name, item));
+        if leader.is_none() && may_have_more {
+            Transition::ObserverSkipsOtherKeys.note();
+            return self.read(Stage::ReadingAllKeys, shared);
+        }
+        if !self.is_stream {
+            return match leader {
+                Some(leader) => Next::Answer(Answer::Leader(revision, key_value(leader))),
+                None => Next::refuse(Status::unknown("election: no leader")),
+            };
+        }
+        self.stage =
+            Stage::AwaitingChange(Trigger { keys: queue(&self.name).keys, after: revision });
+        let Some(leader) = leader.filter(|leader| self.sent != Some(leader.modified)) else {
+            return self.await_change(shared);
+        };
+
+        // The wait begins when the caller has taken this.
+        self.sent = Some(leader.modified);
+        shared.context.answer(self.call, Answer::Leader(revision, key_value(leader)));
+        Next::Wait
+    }
+
+    fn await_change(&mut self, shared: &mut Shared) -> Next {
+        match &self.stage {
+            Stage::AwaitingChange(trigger) if trigger.poll(self.call, shared) => {
+                self.read(Stage::ReadingOldestKey, shared)
+            }
+            _ => Next::Wait,
+        }
+    }
+}
