@@ -26,6 +26,7 @@ const MAX_WIDTH: usize = 100;
 
 /// A command that was removed, or that people expect from other tools.
 struct MissingCommand {
+    /// The words that follow the binary's name.
     name: &'static str,
     /// The command that does its task. A binary without that command gives no advice.
     replacement: &'static str,
@@ -46,6 +47,11 @@ const MISSING_COMMANDS: &[MissingCommand] = &[
   quorate party approvals N",
     },
     MissingCommand {
+        name: "consent propose",
+        replacement: "consent",
+        advice: "use 'quorate consent request', which has the same options",
+    },
+    MissingCommand {
         name: "list",
         replacement: "get",
         advice: "use 'quorate get PREFIX --prefix', with --limit if there may be many keys",
@@ -60,10 +66,15 @@ const MISSING_COMMANDS: &[MissingCommand] = &[
 
 /// Explains what to type instead, if the arguments begin with a missing command.
 pub fn find_replacement(root: &Command, arguments: &[OsString]) -> Option<String> {
-    let mut before_any_command =
-        arguments.iter().take_while(|argument| root.find_subcommand(argument).is_none());
-    let missing = before_any_command
-        .find_map(|argument| MISSING_COMMANDS.iter().find(|missing| argument == missing.name))?;
+    let is_command = |argument: &OsString| root.find_subcommand(argument).is_some();
+    // Global options may come first. A later argument belongs to the command, and may be any word.
+    let last_start = arguments.iter().position(is_command).unwrap_or(arguments.len());
+    let missing = (0..=last_start).find_map(|start| {
+        MISSING_COMMANDS.iter().find(|missing| {
+            let words: Vec<OsString> = missing.name.split(' ').map(OsString::from).collect();
+            arguments[start..].starts_with(&words)
+        })
+    })?;
     root.find_subcommand(missing.replacement)?;
     Some(format!("there is no command '{}': {}\n", missing.name, missing.advice))
 }

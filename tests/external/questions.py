@@ -148,13 +148,13 @@ def collect_receipts(cluster):
         return cluster.receipt(line, config_of(party))
 
     made = {"history of eve before her creation": of("dune", "history signers/eve")}
-    made["proposal"] = of("acme", "consent propose --put signers/mallory yes")
+    made["proposal"] = of("acme", "consent request --put signers/mallory yes")
     made["approval"] = of("bolt", "consent approve 1")
     made["get before the revocation"] = of("cora", "get signers/mallory")
     made["history before the revocation"] = of("cora", "history signers/mallory")
-    of("bolt", "consent propose --delete signers/mallory")
+    of("bolt", "consent request --delete signers/mallory")
     made["revocation"] = of("acme", "consent approve 2")
-    of("acme", "consent propose --put signers/eve yes")
+    of("acme", "consent request --put signers/eve yes")
     of("bolt", "consent approve 3")
     granted = json.loads(quorate(f"consent show 1 -o json {cluster.client_options()}"))["revision"]
 

@@ -392,7 +392,7 @@ def check_transactions(cluster):
 
 def check_change_requests(cluster, before_policy):
     fee = written("deal/fee", "100")
-    proposed = cluster.receipt("consent propose --put deal/fee 100", OF_BOLT)
+    proposed = cluster.receipt("consent request --put deal/fee 100", OF_BOLT)
     facts = check(cluster, "open request", proposed, [], [fee, f"{fee} --consent-of bolt"])
     assert "NOT executed" in facts["verdict"], facts
     assert facts["changes"] == [] and facts["change_request"]["status"] == "open", facts
@@ -404,9 +404,9 @@ def check_change_requests(cluster, before_policy):
     assert facts["change_request"]["consents"] == ["bolt", "acme"], facts
     check(cluster, "put before the policy", before_policy, [fee], [*consented, f"{fee} --consent-of acme"])
 
-    cluster.run("consent propose --delete deal/fee", OF_ACME)
+    cluster.run("consent request --delete deal/fee", OF_ACME)
     check(cluster, "withdrawn request", cluster.receipt("consent withdraw 2", OF_ACME), [], [deleted("deal/fee")])
-    cluster.run("consent propose --delete deal/fee", OF_ACME)
+    cluster.run("consent request --delete deal/fee", OF_ACME)
     deletion = cluster.receipt("consent approve 3", OF_BOLT)
     check(cluster, "executed deletion", deletion, [deleted("deal/fee")], [fee, deleted("deal/fee2")])
 
@@ -466,7 +466,7 @@ def check_histories(cluster):
     advice = "UNKNOWN.* before the switch .* consent to it again"
     judge("unknown consent", NOT_PROVEN, compacted, cluster.first_file, options, error=advice)
 
-    cluster.run("consent propose --put deal/fee 120", OF_ACME)
+    cluster.run("consent request --put deal/fee 120", OF_ACME)
     cluster.run("consent approve 4", OF_BOLT)
     raised = held("deal/fee", "120")
     latest = check_page("", [f"{raised} {both}", consented], [gone, held("deal/fee", "100")])

@@ -16,11 +16,13 @@ use serde::Serialize;
 use std::fmt;
 use std::path::PathBuf;
 
-/// List, show, approve or withdraw proposed changes
+/// List, show, approve or withdraw proposals to change the cluster
 ///
-/// The commands 'party', 'member', 'client', 'admin', 'policy' and 'config set' create proposals. A
-/// proposal is executed as soon as enough administrators have approved it. It becomes stale if
-/// something that it depends on is changed first.
+/// The commands 'party', 'member', 'client', 'policy' and 'config set' create proposals, which have
+/// ids such as acme/7. A proposal is executed as soon as enough administrators have approved it. It
+/// becomes stale if something that it depends on is changed first.
+///
+/// To approve a change of keys, see 'quorate consent'.
 #[derive(Subcommand)]
 pub enum Command {
     /// List the open proposals

@@ -15,12 +15,15 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-/// Propose and approve changes of keys that need consent
+/// Request and approve changes of keys that need consent
+///
+/// A change request has a number, such as 7, and changes keys. To change the cluster itself, see
+/// 'quorate proposal'.
 ///
 /// The client acts for its party, and needs the rights to read and write the policy's whole prefix.
 #[derive(Subcommand)]
 pub enum Command {
-    /// List the requests that wait for your party
+    /// List the change requests that wait for your party
     #[command(after_help = "Examples:
   quorate consent list
   quorate consent list --all")]
@@ -29,18 +32,18 @@ pub enum Command {
         #[arg(long)]
         all: bool,
     },
-    /// Print each request that waits for your party, as soon as it does
+    /// Print each change request that waits for your party, as soon as it does
     ///
     /// Begins with those that wait already, and runs until it is stopped.
     #[command(after_help = "Examples:
   quorate consent watch
   quorate consent watch -o json")]
     Watch,
-    /// Show a request as a diff, and who has approved it
+    /// Show a change request as a diff, and who has approved it
     #[command(after_help = "Examples:
   quorate consent show 7")]
     Show {
-        /// Number of the request
+        /// Number of the change request
         #[arg(value_parser = parse_number)]
         number: u64,
     },
@@ -49,10 +52,10 @@ pub enum Command {
     /// The request covers the keys as they are now. It becomes stale if another request changes one
     /// of them.
     #[command(after_help = "Examples:
-  quorate consent propose --put contracts/fee 120
-  quorate consent propose --put contracts/2027 - --delete contracts/draft < contract.txt")]
-    Propose(Propose),
-    /// Consent to a request; the last consent that it needs executes it
+  quorate consent request --put contracts/fee 120
+  quorate consent request --put contracts/2027 - --delete contracts/draft < contract.txt")]
+    Request(NewRequest),
+    /// Consent to a change request; the last consent that it needs executes it
     ///
     /// On a terminal, it shows the request and asks first. In a script it does not, because a
     /// number always stands for the same change.
@@ -68,7 +71,7 @@ pub enum Command {
     },
     /// Take your party's consent back, or decline to give it
     ///
-    /// This is final. It closes the request if your party proposed it, or if too few parties are
+    /// This is final. It closes the request if your party made it, or if too few parties are
     /// left.
     #[command(after_help = "Examples:
   quorate consent withdraw 7")]
@@ -76,7 +79,7 @@ pub enum Command {
 }
 
 #[derive(Args)]
-pub struct Propose {
+pub struct NewRequest {
     /// Write this key; the value - reads standard input. May be repeated
     #[arg(long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
     #[arg(required_unless_present = "delete")]
@@ -90,7 +93,7 @@ pub struct Propose {
 
 #[derive(Args)]
 pub struct Decide {
-    /// Number of the request
+    /// Number of the change request
     #[arg(value_parser = parse_number)]
     number: u64,
     #[command(flatten)]
@@ -121,7 +124,7 @@ impl Command {
             Command::List { all } => return list(globals, all),
             Command::Watch => return watch(globals),
             Command::Show { number } => return globals.output().show(&fetch(globals, number)?),
-            Command::Propose(command) => {
+            Command::Request(command) => {
                 (ConsentOperation::Propose(command.edits()?.into()), command.receipt)
             }
             Command::Approve { request: Decide { number, receipt }, yes } => {
@@ -143,7 +146,7 @@ impl Command {
     }
 }
 
-impl Propose {
+impl NewRequest {
     fn edits(&self) -> Result<Vec<Edit>, Failure> {
         if self.put.chunks(2).filter(|pair| pair[1] == "-").count() > 1 {
             return Err(Failure::usage(
@@ -159,7 +162,8 @@ impl Propose {
 }
 
 fn fetch(globals: &Globals, number: u64) -> Result<RequestReport, Failure> {
-    globals.run(async |store| RequestReport::fetch(store, store.request(number).await?).await)
+    globals
+        .run(async |store| RequestReport::fetch(store, store.change_request(number).await?).await)
 }
 
 /// Asks the user whether to consent. An approval of a closed request changes nothing, so it needs
@@ -181,27 +185,28 @@ fn describe(request: &ChangeRequest) -> String {
     let approvers = names(&request.approvers());
     match request.status {
         RequestStatus::Open => format!(
-            "Request {number} is approved by {approvers}, and waits for {}.\nThey read it with 'quorate consent \
+            "Change request {number} is approved by {approvers}, and waits for {}.\nThey read it with 'quorate consent \
              show {number}', and consent with 'quorate consent approve {number}'.\n",
             describe_awaited(request)
         ),
         RequestStatus::Executed(revision) => {
             format!(
-                "Request {number} was executed at revision {revision}, with the consent of {approvers}.\n"
+                "Change request {number} was executed at revision {revision}, with the consent of {approvers}.\n"
             )
         }
-        closed => format!("Request {number} is closed: {}.\n", closed.explain()),
+        closed => format!("Change request {number} is closed: {}.\n", closed.explain()),
     }
 }
 
 fn list(globals: &Globals, all: bool) -> Result<(), Failure> {
-    let (mut requests, own) = globals
-        .run(async |store| Ok::<_, Failure>((store.requests().await?, store.party().await?)))?;
+    let (mut requests, own) = globals.run(async |store| {
+        Ok::<_, Failure>((store.change_requests().await?, store.party().await?))
+    })?;
     requests
         .retain(|request| all || own.as_ref().is_some_and(|own| request.awaited().contains(own)));
     let text = match &requests[..] {
-        [] if all => "no requests\n".into(),
-        [] => "no request waits for your party; --all lists the others\n".into(),
+        [] if all => "no change requests\n".into(),
+        [] => "no change request waits for your party; --all lists the others\n".into(),
         requests => format!("{}\n", table(requests).trim_fmt()),
     };
     globals
@@ -211,11 +216,12 @@ fn list(globals: &Globals, all: bool) -> Result<(), Failure> {
 
 fn watch(globals: &Globals) -> Result<(), Failure> {
     globals.run(async |store| {
-        let mut watch = store.watch_requests().await?;
+        let mut watch = store.watch_change_requests().await?;
         loop {
             for request in watch.next().await? {
                 let ChangeRequest { number, proposer, .. } = &request;
-                let text = format!("Request {number} of {proposer}: {}\n", describe_keys(&request));
+                let text =
+                    format!("Change request {number} of {proposer}: {}\n", describe_keys(&request));
                 if globals.output().stream(&text, &ListedRequest::new(&request))? == Reader::Closed
                 {
                     return Ok::<_, Failure>(());
@@ -238,7 +244,7 @@ fn table(requests: &[ChangeRequest]) -> Table {
     table.load_style(NOTHING).set_header([
         "NUMBER",
         "STATUS",
-        "PROPOSER",
+        "REQUESTED BY",
         "APPROVED BY",
         "WAITS FOR",
         "KEYS",

@@ -81,7 +81,7 @@ pub struct GatewayOptions {
     /// The addresses that clients are told to use. If there are none, they are told the one they
     /// have used.
     pub advertise: Vec<String>,
-    /// Whether applications may propose and approve changes in the name of the client's party.
+    /// Whether applications may request and approve changes in the name of the client's party.
     pub has_consent: bool,
     /// Whether they may call programs in its name.
     pub has_programs: bool,

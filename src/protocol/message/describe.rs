@@ -207,7 +207,6 @@ impl fmt::Display for Change {
 impl fmt::Display for ChangeRecord {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ChangeRecord { applied, changes, by } = self;
-        write!(out, "change {}, ", applied.number)?;
         match by {
             Approvers::Admins(id, approvers) => {
                 write!(out, "proposal {id}, approved by {}:", names(approvers))?

@@ -172,17 +172,18 @@ impl Connection {
         })
     }
 
-    fn requests(&self) -> PyResult<Call> {
+    fn change_requests(&self) -> PyResult<Call> {
         self.call(|shared| async move {
-            let all = shared.client.requests().await.map_err(Failure::of_read)?;
+            let all = shared.client.change_requests().await.map_err(Failure::of_read)?;
             let numbers = all.iter().map(|request| request.number).collect();
             Ok(Stream::new(shared, Source::Requests { numbers, watch: None }))
         })
     }
 
-    fn watch_requests(&self) -> PyResult<Call> {
+    fn watch_change_requests(&self) -> PyResult<Call> {
         self.call(|shared| async move {
-            let watch = Some(shared.client.watch_requests().await.map_err(Failure::of_read)?);
+            let watch =
+                Some(shared.client.watch_change_requests().await.map_err(Failure::of_read)?);
             Ok(Stream::new(shared, Source::Requests { numbers: Default::default(), watch }))
         })
     }

@@ -124,7 +124,7 @@ impl Operation {
     }
 
     #[staticmethod]
-    fn propose(edits: Vec<PlainEdit>) -> Operation {
+    fn request_change(edits: Vec<PlainEdit>) -> Operation {
         let convert = |PlainEdit { key, value, replaces }| Edit {
             key: key.into(),
             value: value.map(Into::into),

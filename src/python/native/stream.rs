@@ -110,7 +110,7 @@ async fn next_request(
             numbers.extend(watch.next().await?.iter().map(|request| request.number));
             continue;
         };
-        match client.request(number).await {
+        match client.change_request(number).await {
             Ok(found) => {
                 numbers.pop_front();
                 return Ok(Some(Outcome::of_request(found.request, found.edits)));

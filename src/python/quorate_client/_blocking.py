@@ -97,14 +97,14 @@ class Client:
         """Calls the program of a prefix for this client's party. With `code`, only the module with that SHA-256 may run it."""
         return self._run(_operations.call(prefix, input, code, receipt))
 
-    def propose(
+    def request_change(
         self, edits: Mapping[AnyKey, Data | None], *, replaces: Mapping[AnyKey, int] | None = None, receipt: bool = False
     ) -> ChangeRequest:
-        """Proposes new values for keys under a consent policy, and consents to them. None deletes a key.
+        """Requests new values for keys under a consent policy, and consents to them. None deletes a key.
 
         `replaces` has the `modified` revisions that keys must still have, or 0 for those that must not exist.
         """
-        return self._run(_operations.consent(_operations.propose(edits, replaces), receipt))
+        return self._run(_operations.consent(_operations.request_change(edits, replaces), receipt))
 
     def approve(self, number: int, *, receipt: bool = False) -> ChangeRequest:
         """Consents to a change request. The last consent that it needs executes it."""
@@ -114,17 +114,17 @@ class Client:
         """Takes a consent back, or declines to give it. This is final."""
         return self._run(_operations.consent(Operation.withdraw(number), receipt))
 
-    def request(self, number: int, *, receipt: bool = False) -> ChangeRequest:
+    def change_request(self, number: int, *, receipt: bool = False) -> ChangeRequest:
         """Reads a change request."""
         return self._run(_operations.consent(Operation.show(number), receipt))
 
-    def requests(self) -> "Stream[ChangeRequest]":
+    def change_requests(self) -> "Stream[ChangeRequest]":
         """All change requests that the store keeps, open or closed, the oldest first."""
-        return self._stream(Connection.requests, to_request)
+        return self._stream(Connection.change_requests, to_request)
 
-    def watch_requests(self) -> "Stream[ChangeRequest]":
+    def watch_change_requests(self) -> "Stream[ChangeRequest]":
         """The change requests that wait for this party's consent: the current ones, and all later ones."""
-        return self._stream(Connection.watch_requests, to_request)
+        return self._stream(Connection.watch_change_requests, to_request)
 
     def wrong_answers(self) -> dict[str, int]:
         """How often each replica has lied to this client, and was outvoted. The logger `quorate_client` warns of that, too."""

@@ -113,12 +113,12 @@ def call(prefix: Data, input: Data, code: str | None, wants_receipt: bool) -> Ta
 AnyKey = TypeVar("AnyKey", bound=Data)
 
 
-def propose(edits: Mapping[AnyKey, Data | None], replaces: Mapping[AnyKey, int] | None) -> Operation:
+def request_change(edits: Mapping[AnyKey, Data | None], replaces: Mapping[AnyKey, int] | None) -> Operation:
     revisions = {encode(key): revision for key, revision in (replaces or {}).items()}
     plain = [Edit(encode(key), encode_optional(value), revisions.pop(encode(key), None)) for key, value in edits.items()]
     if revisions:
         raise ValueError(f"`replaces` has keys that are not edited: {list(revisions)}")
-    return Operation.propose(plain)
+    return Operation.request_change(plain)
 
 
 def consent(operation: Operation, wants_receipt: bool) -> Task[ChangeRequest]:

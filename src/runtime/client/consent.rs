@@ -50,8 +50,8 @@ impl Requested {
 ///
 /// /// Approves each request that only creates or replaces short values.
 /// async fn review(client: &KeyValueClient) -> Result<(), Error> {
-///     for open in client.requests().await?.iter().filter(|it| !it.awaited().is_empty()) {
-///         let edits = client.request(open.number).await?.edits;
+///     for open in client.change_requests().await?.iter().filter(|it| !it.awaited().is_empty()) {
+///         let edits = client.change_request(open.number).await?.edits;
 ///         if edits.iter().all(|edit| edit.value.as_ref().is_some_and(|value| value.len() <= 64)) {
 ///             client.approve(open.number).await?;
 ///         }
@@ -60,8 +60,8 @@ impl Requested {
 /// }
 /// ```
 impl KeyValueClient {
-    /// Proposes edits of keys under one consent policy, and consents to them.
-    pub async fn propose(&self, edits: Vec<Edit>) -> Result<Requested, Error> {
+    /// Requests edits of keys under one consent policy, and consents to them.
+    pub async fn request_change(&self, edits: Vec<Edit>) -> Result<Requested, Error> {
         self.decide(ConsentOperation::Propose(edits.into())).await
     }
 
@@ -75,15 +75,15 @@ impl KeyValueClient {
         self.decide(ConsentOperation::Withdraw(number)).await
     }
 
-    /// Reads a request.
-    pub async fn request(&self, number: u64) -> Result<Requested, Error> {
+    /// Reads a change request.
+    pub async fn change_request(&self, number: u64) -> Result<Requested, Error> {
         let show = KvOperation::Consent(ConsentOperation::Show(number));
         Requested::from_outcome(self.read(show, ReadMode::Quorum).await?.1)
     }
 
-    /// Reads all requests that the store keeps and the client may see, open or closed, the oldest
+    /// Reads all change requests that the store keeps and the client may see, open or closed, the oldest
     /// first.
-    pub async fn requests(&self) -> Result<Vec<ChangeRequest>, Error> {
+    pub async fn change_requests(&self) -> Result<Vec<ChangeRequest>, Error> {
         let mut all: Vec<ChangeRequest> = Vec::new();
         loop {
             let list = ConsentOperation::List(all.last().map_or(0, |last| last.number));
@@ -91,8 +91,8 @@ impl KeyValueClient {
             let KvOutcome::Requests(page) = outcome else { return Err(Error::Unreadable) };
             let is_last = page.len() < MAX_LISTED_REQUESTS;
             all.extend(page);
-            // Parties that keep proposing can prevent an empty page for ever. Any request beyond
-            // the store's limit was proposed after this call began.
+            // Parties that keep requesting can prevent an empty page for ever. Any request beyond
+            // the store's limit was made after this call began.
             if is_last || all.len() >= MAX_KEPT_REQUESTS {
                 return Ok(all);
             }

@@ -14,7 +14,7 @@ const READ_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
-/// let mut watch = client.watch_requests().await?;
+/// let mut watch = client.watch_change_requests().await?;
 /// loop {
 ///     for request in watch.next().await? {
 ///         println!("{} asks for a change: request {}", request.proposer, request.number);
@@ -32,7 +32,7 @@ pub struct RequestWatch {
 impl KeyValueClient {
     /// Watches for the change requests that wait for this client's party, beginning with those that
     /// wait already.
-    pub async fn watch_requests(&self) -> Result<RequestWatch, Error> {
+    pub async fn watch_change_requests(&self) -> Result<RequestWatch, Error> {
         let party = self.party().await?;
         let party = party.ok_or(Error::Service(KvRefusal::Policy(PolicyError::NotNamed)))?;
         Ok(RequestWatch { client: self.clone(), party, known: BTreeSet::new() })
@@ -55,7 +55,7 @@ impl RequestWatch {
     /// again if the party's consent to it lapses.
     pub async fn next(&mut self) -> Result<Vec<ChangeRequest>, Error> {
         loop {
-            match self.client.requests().await {
+            match self.client.change_requests().await {
                 Ok(all) => {
                     let new = self.take_new(all);
                     if !new.is_empty() {

@@ -49,7 +49,7 @@ pub(crate) async fn show(
     ));
 
     let cora = connect(client_builder(directory, DemoClient::Party(2))?).await?;
-    let request = acme.propose(vec![Edit::put(KEY, "100")]).await?.request;
+    let request = acme.request_change(vec![Edit::put(KEY, "100")]).await?.request;
     cora.approve(request.number).await?;
     cora.close().await;
     require_value(acme, KEY, "100").await?;
@@ -63,12 +63,12 @@ pub(crate) async fn show(
     narrator(&format!("   put {KEY} 120: acme tries alone, and the replicas refuse."));
 
     let bolt = connect(client_builder(directory, DemoClient::Party(1))?).await?;
-    let request = acme.propose(vec![Edit::put(KEY, "120")]).await?.request;
+    let request = acme.request_change(vec![Edit::put(KEY, "120")]).await?.request;
     require_value(acme, KEY, "100").await?;
     bolt.approve(request.number).await?;
     bolt.close().await;
     require_value(acme, KEY, "120").await?;
-    narrator("   acme proposes 120, and the fee stays 100 until bolt approves. Now it is 120.");
+    narrator("   acme requests 120, and the fee stays 100 until bolt approves. Now it is 120.");
 
     let check = save_receipt(binary, directory).await?;
     check.run(binary).await?;

@@ -449,7 +449,8 @@ fn change_needs_both_of_two_administrators() {
     assert!(approve(2, "admin-1/1", first).contains("nothing was signed"));
     assert!(approve(4, "admin-1/1 --digest 00", first).contains("nothing was signed"));
     assert!(
-        approve(0, &format!("admin-1/1 --digest {digest}"), first).contains("Executed as change 2")
+        approve(0, &format!("admin-1/1 --digest {digest}"), first)
+            .contains("Proposal admin-1/1 was executed")
     );
     assert_eq!(in_epoch(1)["parameters"]["window"], 64);
 

@@ -465,7 +465,7 @@ async fn proof_of_a_consent_outlasts_its_request_its_value_and_its_cluster() {
     let proposer = files.client(0).await;
     let propose = async |value: &str| {
         let edits = vec![Edit::put("deal/fee", value)];
-        proposer.propose(edits).await.expect("an open request").request.number
+        proposer.request_change(edits).await.expect("an open request").request.number
     };
     let number = propose("120").await;
     // A replica that lags would refuse the new client.

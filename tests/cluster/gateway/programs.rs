@@ -206,7 +206,7 @@ fn party_waits_for_the_requests_that_need_its_consent() {
     let (cluster, processes) = start();
     let runtime = Runtime::new().expect("threads");
     let (_, address) = serve(&runtime, &cluster, true);
-    as_bolt(&cluster, 0, "consent propose --put deal/a 1");
+    as_bolt(&cluster, 0, "consent request --put deal/a 1");
     let wait = move |known: &[u64]| loop {
         let (_, waiting) = post(address, "consent/wait", &json!({ "known": known }));
         if waiting["requests"] != json!([]) {
@@ -217,8 +217,8 @@ fn party_waits_for_the_requests_that_need_its_consent() {
 
     let waiter = std::thread::spawn(move || wait(&[1]));
     // A party's own request does not wait for it.
-    processes.expect(0, "consent propose --put deal/b 1");
-    as_bolt(&cluster, 0, "consent propose --put deal/c 1");
+    processes.expect(0, "consent request --put deal/b 1");
+    as_bolt(&cluster, 0, "consent request --put deal/c 1");
     let waiting = waiter.join().expect("a response");
     assert_eq!(Vec::from_iter(waiting.iter().map(|request| &request["number"])), [3]);
 }

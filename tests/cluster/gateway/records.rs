@@ -70,7 +70,7 @@ fn parties_change_a_record_only_together() {
 
     assert_eq!(
         processes.json(
-            "consent propose --put deal/fee 100 --put deal/term 1y --receipt proposed.receipt"
+            "consent request --put deal/fee 100 --put deal/term 1y --receipt proposed.receipt"
         )["waits_for"],
         json!(["bolt"])
     );
@@ -88,7 +88,7 @@ fn parties_change_a_record_only_together() {
         &proven,
         &["party: \"bolt\"", "status: executed", "party: \"admin-0\"", "value: \"100\""],
     );
-    as_bolt(&cluster, 0, "consent propose --put deal/fee 120");
+    as_bolt(&cluster, 0, "consent request --put deal/fee 120");
     assert_has(
         &processes.expect(0, "consent show 2"),
         &["change \"deal/fee\"\n  - 100\n  + 120\n"],
@@ -99,7 +99,7 @@ fn parties_change_a_record_only_together() {
 
     // The first key has two Cyrillic letters, and the others push it off the approver's screen.
     let annexes = String::from_iter((0..30).map(|number| format!(" --put deal/annex-{number} v")));
-    as_bolt(&cluster, 0, &format!("consent propose --put deal/f\u{435}\u{435} 999{annexes}"));
+    as_bolt(&cluster, 0, &format!("consent request --put deal/f\u{435}\u{435} 999{annexes}"));
     for line in ["consent list", "consent show 3"] {
         let shown = processes.expect(0, line);
         assert!(shown.is_ascii() && shown.contains(r"deal/f\xd0\xb5\xd0\xb5"), "{shown}");
@@ -242,13 +242,13 @@ fn repeated_registration_of_a_name_keeps_its_first_seal() {
 #[ignore = "slow: CI runs it in a release build"]
 fn flood_of_one_party_hides_no_request_from_the_console() {
     let (cluster, processes) = start();
-    as_bolt(&cluster, 0, "consent propose --put deal/fee 120");
+    as_bolt(&cluster, 0, "consent request --put deal/fee 120");
     let runtime = Runtime::new().expect("threads");
     runtime.block_on(async {
         let flooder = cluster.client(0).await;
         for index in 0..21 {
             let edit = Edit::put(format!("deal/{index}").as_bytes(), vec![b'\n'; 100_000]);
-            flooder.propose(vec![edit]).await.expect("an open request");
+            flooder.request_change(vec![edit]).await.expect("an open request");
         }
     });
     let console = Console::start(&cluster.layout.clients[0], &[]);
@@ -275,7 +275,7 @@ fn list_of_requests_does_not_chase_a_party_that_keeps_proposing() {
             flood.spawn(async move {
                 for _ in 0..12 {
                     let number = flooder
-                        .propose(vec![Edit::put(b"deal/a", b"")])
+                        .request_change(vec![Edit::put(b"deal/a", b"")])
                         .await
                         .expect("an open request")
                         .request
@@ -286,7 +286,7 @@ fn list_of_requests_does_not_chase_a_party_that_keeps_proposing() {
         }
         let reader = cluster.client(1).await;
         while !flood.is_empty() {
-            let listed = reader.requests().await.expect("a list");
+            let listed = reader.change_requests().await.expect("a list");
             assert!(listed.len() <= MAX_REQUESTS, "{} requests of one party", listed.len());
             while let Some(finished) = flood.try_join_next() {
                 finished.expect("the flood succeeds");
@@ -488,13 +488,13 @@ fn program_consents_through_its_gateway() {
         "a missing value deletes nothing"
     );
     assert_eq!(propose(json!({ "key": base64("deal/a"), "value": "", "replaces": 9 })).0, 409);
-    as_bolt(&cluster, 0, "consent propose --put deal/a 1");
+    as_bolt(&cluster, 0, "consent request --put deal/a 1");
     assert_eq!(
         post(address, "consent/list", &json!({})).1["requests"][0]["waits_for"],
         json!(["admin-0"])
     );
     assert_eq!(post(address, "consent/approve", &json!({ "number": 1 })).1["status"], "executed");
-    as_bolt(&cluster, 0, "consent propose --put deal/a 2");
+    as_bolt(&cluster, 0, "consent request --put deal/a 2");
     let edit = &post(address, "consent/show", &json!({ "number": 2 })).1["edits"][0];
     assert!(edit["previous"] == base64("1") && edit["value"] == base64("2"), "{edit}");
 
@@ -509,10 +509,10 @@ fn program_consents_through_its_gateway() {
     };
     assert_eq!(
         get("/quorate/consent/", "/quorate/consent0"),
-        "proposed by bolt; keys: 1, first \"deal/a\"; waits for admin-0"
+        "requested by bolt; keys: 1, first \"deal/a\"; waits for admin-0"
     );
     assert_eq!(get("/quorate/consent/7", "/quorate/consent/8"), "");
-    assert_has(&get("/quorate/consent/2", ""), &["Request 2", "  - 1\n  + 2\n"]);
+    assert_has(&get("/quorate/consent/2", ""), &["Change request 2", "  - 1\n  + 2\n"]);
     let mut put = |key: &str, value: &'static str| {
         let key = format!("/quorate/consent/{key}").into();
         let value = value.into();

@@ -125,10 +125,13 @@ fn parties_share_a_record_after_one_proposal() {
     let set = format!("policy set deal/ consent --parties acme,bolt,cora,dune --needed 2 {keys}");
     let shown = run("acme", 0, &set);
     assert!(shown.contains("dune    add     may read and write keys under \"deal/\""), "{shown}");
-    assert!(shown.contains("Executed as change 1.") && !shown.contains("WARNING"), "{shown}");
+    assert!(
+        shown.contains("Proposal acme/1 was executed.") && !shown.contains("WARNING"),
+        "{shown}"
+    );
     assert!(run("acme", 2, &set).contains("already has this policy"));
     assert!(run("bolt", 1, "put deal/fee 0").contains("only by consent"));
-    run("bolt", 0, "consent propose --put deal/fee 120");
+    run("bolt", 0, "consent request --put deal/fee 120");
     let approved = call("dune", "/quorate/v1/consent/approve", json!({ "number": 1 }));
     assert_eq!(approved.json()["status"], "executed");
 

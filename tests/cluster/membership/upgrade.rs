@@ -104,7 +104,8 @@ async fn time_and_consent_are_on_record_from_the_switch_on() {
     trial.directory.govern(Current, "policy set deals/ consent --parties acme,bolt").await;
     let acme = trial.directory.client("acme").await;
     let bolt = trial.directory.client("bolt").await;
-    let propose = async |edit| acme.propose(vec![edit]).await.expect("proposed").request.number;
+    let propose =
+        async |edit| acme.request_change(vec![edit]).await.expect("proposed").request.number;
 
     acme.put("acme/key", "before").await.expect("written");
     bolt.approve(propose(Edit::put("deals/fee", "100")).await).await.expect("approved");

@@ -158,7 +158,7 @@ async fn fee_changes_only_by_consent() -> TestResult {
 
     assert!(acme.put("contracts/fee", "0").await.is_err());
 
-    let proposed = acme.propose(vec![Edit::put("contracts/fee", "120")]).await?;
+    let proposed = acme.request_change(vec![Edit::put("contracts/fee", "120")]).await?;
     let approved = bolt.approve(proposed.request.number).await?;
     assert!(approved.executed_at().is_some());
     Ok(cluster.shutdown().await?)

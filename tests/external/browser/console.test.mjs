@@ -179,7 +179,7 @@ describe('the console of a demo', () => {
 
   test('shows a policy, and who has consented to a change', async () => {
     const cwd = join(directory, 'demo');
-    await runQuorate(cwd, 'consent propose --put contracts/fee 150');
+    await runQuorate(cwd, 'consent request --put contracts/fee 150');
     const request = page.locator('.request', { hasText: '1 approval, 2 required' });
     await request.getByRole('button', { name: 'Show diff' }).click();
     assert.match(await request.locator('ins').textContent(), /150/);
@@ -205,7 +205,7 @@ describe('the console of a demo', () => {
   test("keeps a party's request in sight while another party floods", async () => {
     const cwd = join(directory, 'demo');
     for (let index = 0; index < 21; index += 1) {
-      await runQuorate(cwd, `consent propose --put contracts/${index} ${'\n'.repeat(100_000)}`, 'config/client-bolt.toml');
+      await runQuorate(cwd, `consent request --put contracts/${index} ${'\n'.repeat(100_000)}`, 'config/client-bolt.toml');
     }
     const flood = region('Change requests of bolt');
     await flood.getByRole('button', { name: 'Show all 21' }).waitFor();

@@ -46,10 +46,10 @@ def test_history_items_and_events_tell_who_wrote(quorate):
     acme = quorate.client("acme")
     bolt = quorate.client("bolt")
     events = quorate.client("cora").watch("deals/fee")
-    agreed = bolt.approve(acme.propose({"deals/fee": "120"}).number).executed_at
+    agreed = bolt.approve(acme.request_change({"deals/fee": "120"}).number).executed_at
     for found in [acme.get("deals/fee"), next(bolt.items("deals/")), next(events)]:
         assert (found.writer, found.party) == ("bolt", "bolt")
-    acme.approve(bolt.propose({"deals/fee": None}).number)
+    acme.approve(bolt.request_change({"deals/fee": None}).number)
     assert next(events).party == "acme"
 
     history = acme.history("deals/fee", receipt=True)
@@ -174,19 +174,19 @@ def test_calls_and_consent_have_receipts(quorate):
 
     quorate.govern("policy", "set", "deals/", "consent", "--parties", "acme,bolt")
     quorate.verify(acme.get_with_receipt("deals/fee").receipt, Question.state("deals/fee", None))
-    bolt.withdraw(acme.propose({"deals/fee": "900"}).number)
-    proposed = acme.propose({"deals/fee": "120"}, replaces={"deals/fee": 0}, receipt=True)
-    waiting = next(bolt.watch_requests())
+    bolt.withdraw(acme.request_change({"deals/fee": "900"}).number)
+    proposed = acme.request_change({"deals/fee": "120"}, replaces={"deals/fee": 0}, receipt=True)
+    waiting = next(bolt.watch_change_requests())
     assert waiting.edits == [qc.Edit(b"deals/fee", b"120", 0)]
-    acme.propose({"deals/fee": "120"}, replaces={"deals/fee": 0})
+    acme.request_change({"deals/fee": "120"}, replaces={"deals/fee": 0})
     bolt.approve(waiting.number)
     with pytest.raises(qc.RefusedError):
-        acme.propose({"deals/fee": "120"}, replaces={"deals/fee": 0})
+        acme.request_change({"deals/fee": "120"}, replaces={"deals/fee": 0})
     agreed = Question.change("deals/fee", "120", consent=["acme", "bolt"])
-    quorate.verify(acme.request(waiting.number, receipt=True).receipt, agreed)
+    quorate.verify(acme.change_request(waiting.number, receipt=True).receipt, agreed)
     with pytest.raises(qc.NotProvenError):
         quorate.verify(proposed.receipt, agreed)
-    assert [request.status for request in acme.requests()] == ["rejected", "executed", "stale"]
+    assert [request.status for request in acme.change_requests()] == ["rejected", "executed", "stale"]
 
 
 def test_cancellation_loses_no_event_and_leaves_no_lock(quorate):

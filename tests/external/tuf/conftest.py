@@ -105,7 +105,7 @@ class Consortium(Parties):
 
     def change(self, edits):
         """acme and bolt agree on new values. None withdraws a release."""
-        request = self.clients["acme"].propose({f"releases/{name}": value for name, value in edits.items()})
+        request = self.clients["acme"].request_change({f"releases/{name}": value for name, value in edits.items()})
         assert self.clients["bolt"].approve(request.number).status == "executed"
 
     def timestamp(self, site):

@@ -219,7 +219,7 @@ def test_changes_that_race_with_the_signers_leave_the_lists_in_order(consortium)
     watches = {party: cora.watch(f"{party}/tuf") for party in HONEST}
     changes = 5
     for count in range(1, changes + 1):
-        request = consortium.clients["acme"].propose({"releases/1.0": str(count)})
+        request = consortium.clients["acme"].request_change({"releases/1.0": str(count)})
         head_start = 0.005 * count
         time.sleep(PERIOD - (time.time() + head_start) % PERIOD)
         assert cora.approve(request.number).status == "executed"
@@ -251,7 +251,7 @@ def test_signers_outlast_an_outage(consortium):
 
 def test_keys_that_are_no_file_names_are_left_out(consortium):
     consortium.change({"1.0": "one", "../escaped": "x", "": "x", "a" * 300: "x"})
-    request = consortium.clients["cora"].propose({b"releases/\xff": "x"})
+    request = consortium.clients["cora"].request_change({b"releases/\xff": "x"})
     consortium.clients["acme"].approve(request.number)
     consortium.start(*HONEST)
     consortium.new_reader().gets(consortium.next_list(), {"1.0": "one"})

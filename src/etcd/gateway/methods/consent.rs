@@ -33,15 +33,15 @@ struct Wait {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Proposal {
-    edits: Vec<ProposedEdit>,
+struct NewRequest {
+    edits: Vec<RequestedEdit>,
     #[serde(default)]
     receipt: bool,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ProposedEdit {
+struct RequestedEdit {
     key: Base64,
     value: Option<Base64>,
     #[serde(default)]
@@ -66,11 +66,11 @@ struct ShownEdit {
     previous: Option<Base64>,
 }
 
-impl TryFrom<ProposedEdit> for Edit {
+impl TryFrom<RequestedEdit> for Edit {
     type Error = Status;
 
     fn try_from(
-        ProposedEdit { key, value, delete, replaces }: ProposedEdit,
+        RequestedEdit { key, value, delete, replaces }: RequestedEdit,
     ) -> Result<Edit, Status> {
         if value.is_some() == delete {
             return Err(Status::invalid_argument(
@@ -89,10 +89,10 @@ pub(super) async fn call(gateway: &Gateway, method: &str, body: &[u8]) -> Result
         ));
     }
     let (operation, has_receipt) = match method {
-        "list" => return Ok(list(&patiently(|| gateway.0.client.requests()).await?)),
+        "list" => return Ok(list(&patiently(|| gateway.0.client.change_requests()).await?)),
         "wait" => return wait(gateway, json::parse(body)?).await,
         "propose" => {
-            let Proposal { edits, receipt } = json::parse(body)?;
+            let NewRequest { edits, receipt } = json::parse(body)?;
             let edits = edits.into_iter().map(Edit::try_from).collect::<Result<_, _>>()?;
             (ConsentOperation::Propose(edits), receipt)
         }
@@ -121,7 +121,7 @@ fn list(requests: &[ChangeRequest]) -> Reply {
 
 /// Responds as soon as a request that the caller does not know waits for the gateway's party.
 async fn wait(gateway: &Gateway, Wait { known }: Wait) -> Result<Reply, Status> {
-    let mut watch = patiently(|| gateway.0.client.watch_requests()).await?.skipping(known);
+    let mut watch = patiently(|| gateway.0.client.watch_change_requests()).await?.skipping(known);
     let waiting = tokio::time::timeout(MAX_WAIT, watch.next()).await.unwrap_or(Ok(Vec::new()));
     Ok(list(&waiting.map_err(|error| errors::of(&error))?))
 }
@@ -167,7 +167,7 @@ impl Gateway {
     async fn fetch_report(&self, number: u64) -> Result<RequestReport, Error> {
         let store = &self.0.client;
         errors::patiently(|| async {
-            RequestReport::fetch(store, store.request(number).await?).await
+            RequestReport::fetch(store, store.change_request(number).await?).await
         })
         .await
     }
@@ -185,7 +185,7 @@ impl Gateway {
     ) -> Result<pb::RangeResponse, Status> {
         let mut kvs = Vec::new();
         if !range.range_end.is_empty() {
-            let all = patiently(|| self.0.client.requests()).await?;
+            let all = patiently(|| self.0.client.change_requests()).await?;
             let open = all.iter().filter(|request| request.status == RequestStatus::Open);
             let items =
                 open.map(|request| virtual_item(request.number, summarize_request(request)));

@@ -213,9 +213,7 @@ impl ProposalReport {
                 "Proposal {id} has enough approvals, but was not executed: {refusal}. It stays open: approve \
                  it again with your party's own client to retry, or withdraw it."
             ),
-            Some(ProposalStatus::Executed(applied)) => {
-                format!("Executed as change {}.", applied.number)
-            }
+            Some(ProposalStatus::Executed(_)) => format!("Proposal {id} was executed."),
             Some(ProposalStatus::Refused(refusal)) => {
                 format!("Proposal {id} was refused: {refusal}")
             }

@@ -99,7 +99,7 @@ pub fn summarize_request(request: &ChangeRequest) -> String {
     let ChangeRequest { proposer, key_count, first_key, .. } = request;
     let first = quote(first_key);
     let awaited = describe_awaited(request);
-    format!("proposed by {proposer}; keys: {key_count}, first {first}; waits for {awaited}")
+    format!("requested by {proposer}; keys: {key_count}, first {first}; waits for {awaited}")
 }
 
 /// A request with its edits, and the values that they replace.
@@ -219,7 +219,7 @@ impl fmt::Display for RequestReport {
         let listed = ListedRequest::new(&self.request);
         let ListedRequest { number, proposer, time, .. } = &listed;
         let [prefix, policy] = &listed.policy.text;
-        writeln!(out, "Request {number}, proposed by {proposer} at {}", time.rounded())?;
+        writeln!(out, "Change request {number}, requested by {proposer} at {}", time.rounded())?;
         writeln!(out, "keys under {prefix} need the {policy}")?;
         let mut rows = 0;
         for (title, lines) in self.diffs() {

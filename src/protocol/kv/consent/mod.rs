@@ -174,11 +174,11 @@ impl RequestStatus {
         match self {
             RequestStatus::Open => "it waits for consents",
             RequestStatus::Executed(_) => "it was executed; only another request can undo it",
-            RequestStatus::Withdrawn => "its proposer has withdrawn it",
+            RequestStatus::Withdrawn => "the party that requested it has withdrawn it",
             RequestStatus::Rejected => "too many parties have withdrawn from it",
-            RequestStatus::Stale => "one of its keys has changed since; propose the change again",
+            RequestStatus::Stale => "one of its keys has changed since; request the change again",
             RequestStatus::Superseded => {
-                "its policy or its proposer's client has changed; propose the change again"
+                "its policy, or the client that requested it, has changed; request the change again"
             }
         }
     }
