@@ -1,6 +1,6 @@
 //! `quorate proposal`: the changes that wait for administrators, and their votes.
 
-use super::proposing::{print_proposal, with_submitter};
+use super::proposing::{print_approvals, print_proposal, with_submitter};
 use super::request_files::confirm;
 use crate::audit::offline::{NO_CLUSTER_FILE, configuration};
 use crate::globals::Globals;
@@ -207,7 +207,12 @@ impl Voting {
             files::replace(&self.source.proposal, signed.to_text().as_bytes())?;
             ProposalReport::new(&signed, None)
         };
-        print_proposal(globals, &report, &file)
+        let was_shown = verdict == AdminVerdict::Approve && digest.is_none();
+        if was_shown {
+            print_approvals(globals, &report)
+        } else {
+            print_proposal(globals, &report, &file)
+        }
     }
 }
 

@@ -123,7 +123,20 @@ pub fn print_proposal(
     report: &ProposalReport,
     file: &ClusterFile,
 ) -> Result<(), Failure> {
-    let mut text = format!("{}{}\n", report.text(file), report.outcome());
+    print_with_outcome(globals, report, report.text(file))
+}
+
+/// For an approver who has just read the proposal.
+pub fn print_approvals(globals: &Globals, report: &ProposalReport) -> Result<(), Failure> {
+    print_with_outcome(globals, report, format!("approved by {}\n", report.approvals()))
+}
+
+fn print_with_outcome(
+    globals: &Globals,
+    report: &ProposalReport,
+    mut text: String,
+) -> Result<(), Failure> {
+    text += &format!("{}\n", report.outcome());
     text.extend(report.next_steps(binary_name()).into_iter().map(|step| step + "\n"));
     globals.output().print(&text, report)
 }

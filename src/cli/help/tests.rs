@@ -76,6 +76,7 @@ fn missing_command_is_answered_with_its_replacement() {
         super::find_replacement(&root(), &arguments).unwrap_or_default()
     };
     assert!(advice("admin list").contains("party list"));
+    assert!(advice("consent propose --put a b").contains("consent request"));
     assert!(advice("-o json list acme/").contains("--prefix"));
     assert_eq!(advice("receipt list"), "");
 }

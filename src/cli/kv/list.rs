@@ -91,8 +91,16 @@ fn print_listing<T: Serialize>(
         return print_json(&ListJson { items, next, next_hex, revision: listing.revision, how });
     }
     print(text().as_bytes())?;
-    if let Some(next) = next_hex {
-        note!("more keys follow: continue with --from-hex {next}, or raise --limit");
+    if let Some(hex) = next_hex {
+        // Any client may have chosen the key, so only a plain one is offered for pasting.
+        let is_plain = |key: &String| {
+            key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte))
+        };
+        let option = match next.filter(is_plain) {
+            Some(key) => format!("--from={key}"),
+            None => format!("--from-hex {hex}"),
+        };
+        note!("more keys follow: continue with {option}, or raise --limit");
     }
     Ok(())
 }

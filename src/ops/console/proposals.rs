@@ -161,7 +161,7 @@ pub(super) async fn get_proposal(
         Review::new(signed.clone(), Some(status.clone()), cluster, Some(&fetched.powers));
     Ok(Json(ProposalDetails {
         diffs: signed.proposal.changes.iter().map(describe_change).collect(),
-        afterwards: report.consequences.as_ref().map(PowersTable::of),
+        afterwards: report.changed_powers().map(PowersTable::of),
         outcome: (*status != ProposalStatus::Open).then(|| report.outcome()),
         approve_command: report.approve_command(),
         warnings: report.warnings,

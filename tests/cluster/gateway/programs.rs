@@ -43,7 +43,7 @@ fn parties_approve_call_and_upgrade_a_program() {
     assert_has(&processes.expect(2, &approve), &["nothing was signed", &first, "--code FILE"]);
     assert_has(&processes.expect(4, &format!("{approve} --code second.wasm")), &[&second]);
     assert_has(&as_bolt(&cluster, 1, "call p/ pa"), &["not the prefix of a program"]);
-    assert_has(&processes.expect(0, &format!("{approve} --code first.wasm")), &["Executed"]);
+    assert_has(&processes.expect(0, &format!("{approve} --code first.wasm")), &["was executed"]);
 
     assert_eq!(as_bolt(&cluster, 0, "call p/ pa --receipt call.receipt"), "calls");
     assert_has(&as_bolt(&cluster, 1, "call p/ ra"), &["the program refuses: \"no\""]);

@@ -168,7 +168,7 @@ fn rotate_and_revoke_client(hosts: &Hosts) {
     );
     approve(hosts, "cora", "bolt/1");
     hosts.run("app", 0, &format!("{put} --timeout 300s"));
-    assert!(approve(hosts, "acme", "bolt/1").contains("Executed"));
+    assert!(approve(hosts, "acme", "bolt/1").contains("was executed"));
     until_found("the refusal", || {
         let output = quorate()
             .current_dir(hosts.path("app"))
@@ -222,12 +222,15 @@ fn add_and_remove_party(hosts: &Hosts) {
     assert!(refusal.contains("any 3 of the 5 administrators could take over"), "{refusal}");
     // On a slow machine, not all four members may be healthy yet.
     let added = hosts.client("cora", 0, &format!("{add} --force {keys}"));
-    assert!(added.contains("Afterwards, 4 of 5") && added.contains("Executed"), "{added}");
+    assert!(added.contains("Afterwards, 4 of 5") && added.contains("was executed"), "{added}");
     let is_listed =
         || ["member list", "party list"].map(|list| hosts.client("cora", 0, list).contains("fern"));
     assert_eq!(is_listed(), [true; 2]);
     let removed = hosts.client("cora", 0, &format!("party remove fern {keys}"));
-    assert!(removed.contains("Afterwards, 3 of 4") && removed.contains("Executed"), "{removed}");
+    assert!(
+        removed.contains("Afterwards, 3 of 4") && removed.contains("was executed"),
+        "{removed}"
+    );
     assert_eq!(is_listed(), [false; 2]);
 }
 
@@ -241,7 +244,7 @@ fn replace_replica_of_removed_party(hosts: &Hosts) {
     let replace = format!("member replace 0 {request} {options}");
     let replaced = hosts.client("cora", 0, &replace);
     assert!(
-        replaced.contains("admit replica 9 with") && replaced.contains("Executed"),
+        replaced.contains("admit replica 9 with") && replaced.contains("was executed"),
         "{replaced}"
     );
 }

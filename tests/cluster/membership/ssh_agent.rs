@@ -61,7 +61,9 @@ fn administrator_signs_with_a_key_that_only_the_agent_has() {
         0,
         &format!("party rotate admin-0.admin --fingerprint {key} --admin-key keys/admin-0.key"),
     );
-    assert!(quorate(0, "policy set audit/ write-once --admin-key token.pub").contains("Executed"));
+    assert!(
+        quorate(0, "policy set audit/ write-once --admin-key token.pub").contains("was executed")
+    );
     let party =
         quorate(0, &format!("party new acme --address host:1 --dir acme --admin-public-key {key}"));
     quorate(

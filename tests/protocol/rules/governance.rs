@@ -508,9 +508,7 @@ fn replica_reports_the_changes_that_a_state_transfer_skips() {
     };
     let complete = log(ReplicaId(0));
     assert!(
-        complete[1].starts_with(
-            "change 2, proposal admin-0/2, approved by admin-0: revoke client client-2"
-        )
+        complete[1].starts_with("proposal admin-0/2, approved by admin-0: revoke client client-2")
     );
     assert_eq!(log(R3), [&complete[0], "missed 1"]);
 }

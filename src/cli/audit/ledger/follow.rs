@@ -15,10 +15,13 @@ use quorate_state::RawService;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Pause between two attempts during an outage.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Minimum time between two log lines about progress.
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Time between two requests without an effect, with which an idle cluster shows that the ledger is
 /// current.
@@ -81,6 +84,9 @@ impl Follow {
             let mut ledger = Ledger::open(client, &self.directory)?
                 .allow_gaps(self.allow_gap)
                 .pace(self.bandwidth.pace(bar));
+            if !self.once {
+                bar.suspend(|| note!("quorate: following the cluster into {directory}"));
+            }
             let followed = tokio::select! {
                 followed = self.follow(&mut ledger, bar, &metrics, &mut gaps) => followed.map_err(Failure::from),
                 () = stops.next() => if self.once {
@@ -126,6 +132,7 @@ impl Follow {
             String::new()
         };
         let mut is_down = false;
+        let mut next_report = Instant::now();
         loop {
             match ledger.next().await {
                 Ok(None) => return Ok(()),
@@ -136,6 +143,12 @@ impl Follow {
                     bar.set_message(format!("{doing} batch {seq}{end}"));
                     if std::mem::take(&mut is_down) {
                         bar.suspend(|| note!("quorate: following again, at batch {seq}"));
+                    }
+                    // A service has no progress bar, so its log must show that it works.
+                    let is_service = !self.once && bar.is_hidden();
+                    if is_service && ledger.is_online() && Instant::now() >= next_report {
+                        note!("quorate: saved batch {seq}, of {}", time.rounded());
+                        next_report = Instant::now() + REPORT_INTERVAL;
                     }
                 }
                 Ok(Some(LedgerEvent::Gap { after, seq })) => {

@@ -4,11 +4,13 @@ use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::health::{Checkup, Health, Replicas, Row, rounded_span};
 use quorate_admin::store_output::{display_bytes, quote_truncated};
 
+const MAX_COLUMNS: usize = 100;
+
 pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     let replicas = &health.replicas;
     let mut text = format!("Cluster {}: {}\n", cluster.0.short(), health.headline());
     for cause in &health.causes {
-        text += &format!("  - {}\n", cause.describe(replicas));
+        text += &wrap("  - ", &cause.describe(replicas));
     }
     text += &format!("\n{}\n", table(health));
     text += &format!(
@@ -27,7 +29,7 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
         text += &format!("\nClients: {}; this one is {}\n", clients.count, clients.own_name);
     }
     if let Some(warning) = health.outdated_clients.warning() {
-        text += &format!("  - {warning}\n");
+        text += &wrap("  - ", &warning);
     }
     if !health.waits.is_empty() {
         text += "\nLong waits of the last ten minutes. They accuse nobody: an outage, an overload,\n\
@@ -48,10 +50,38 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     for (title, lines) in sections.into_iter().filter(|(_, lines)| !lines.is_empty()) {
         text += &format!("\n{title}\n");
         for line in lines {
-            text += &format!("  {line}\n");
+            text += &wrap("  ", line);
         }
     }
     text
+}
+
+/// Breaks an item of a list into lines. A quoted command stays on one line, so that it can be copied.
+fn wrap(bullet: &str, item: &str) -> String {
+    let mut text = String::new();
+    let mut line = bullet.to_owned();
+    for phrase in unbreakable_phrases(item) {
+        let is_full = line.len() + phrase.trim_end().len() > MAX_COLUMNS;
+        if is_full && line != bullet {
+            text += &format!("{}\n", line.trim_end());
+            line = "    ".to_owned();
+        }
+        line += phrase;
+    }
+    text + &line + "\n"
+}
+
+/// The words of a text, each with its following space. Words in single quotes count as one.
+fn unbreakable_phrases(text: &str) -> impl Iterator<Item = &str> {
+    let mut previous = ' ';
+    let mut is_quoted = false;
+    text.split_inclusive(move |character| {
+        if character == '\'' {
+            is_quoted = previous == ' ';
+        }
+        previous = character;
+        character == ' ' && !is_quoted
+    })
 }
 
 fn table_of_waits(health: &Health) -> Table {
@@ -131,4 +161,16 @@ fn describe_view_change(row: &Row, replicas: &Replicas) -> Option<String> {
     let ago = rounded_span(request.ago_ms);
     let reason = quote_truncated(request.reason.as_bytes());
     Some(format!("{name}: view {}, {ago} ago: {reason}", request.view))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_advice_is_wrapped_outside_its_commands() {
+        let start = format!("the primary's {}", "word ".repeat(15));
+        let wrapped = wrap("  ", &format!("{start}run 'quorate member list' now"));
+        assert_eq!(wrapped, format!("  {start}run\n    'quorate member list' now\n"));
+    }
 }

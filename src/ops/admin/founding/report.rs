@@ -260,8 +260,10 @@ fn list_clients(
         let rights = describe::rights(&record.rights);
         let rights = if record.is_revoked { "is revoked" } else { &rights };
         text += &format!("  {name} (id {id}, owner {owner}) {rights}\n");
-        for ClientKeys { signing, tls, .. } in &record.keys {
-            text += &format!("    key     {signing}\n    tls_key {tls}\n");
+        for ClientKeys { signing, tls, until } in &record.keys {
+            let end = until.map(|until| format!(" (not valid after {})", until.rounded()));
+            let end = end.unwrap_or_default();
+            text += &format!("    key     {signing}{end}\n    tls_key {tls}{end}\n");
         }
         text.extend(
             notes(id, file, base, record, later).iter().map(|note| format!("    {note}\n")),
@@ -290,7 +292,7 @@ fn notes(
             Some("the new cluster file reuses this revoked name: only the new keys are valid")
         }
         Some(_) if is_first => {
-            Some("it gets new keys; the old ones stay valid until it is rotated")
+            Some("it gets new keys; those that it had last stay valid until it is rotated")
         }
         Some(old) if record.is_revoked && !old.is_revoked => {
             Some("its owner is not in the new cluster")

@@ -91,6 +91,8 @@ pub enum RefusedError {
     NotExecuted(Box<ProposalReport>),
     #[error("{0} is no administrator's key: 'quorate party list' shows the current administrators")]
     UnknownKey(PathBuf),
+    #[error("{0} is no party: 'quorate party list' shows the current ones")]
+    NoSuchParty(Name),
     #[error("no client has the name {0}: see 'quorate client list'")]
     UnknownClient(Name),
     #[error(
@@ -123,8 +125,8 @@ pub enum RefusedError {
     )]
     Lifetime,
     #[error(
-        "{size}, and {0} would be left: add another one first, or use 'quorate party replace' or \
-         'quorate member replace'",
+        "{size}, and {0} would be left: add another replica first, or replace this one with a party or \
+         member that has a replica. To remove only a party's admin key, pass --keep-replicas",
         size = CommandRefusal::Size
     )]
     TooFewMembers(usize),
@@ -179,7 +181,8 @@ pub enum ArgumentError {
     #[error("{0} is named twice: pass each party only once")]
     RepeatedParty(Name),
     #[error(
-        "a proposal has at most {MAX_CHANGES} changes, that of --approvals included: make several"
+        "a proposal has at most {MAX_CHANGES} changes, and each party, each replica and the number of \
+         approvals count as one: make several proposals"
     )]
     TooManyChanges,
     #[error(

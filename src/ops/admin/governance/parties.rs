@@ -5,7 +5,7 @@ use super::planner::Planned;
 use super::{ArgumentError, GovernanceError, Planner, RefusedError};
 use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
-use quorate_message::{AdminRequest, Change, CommandRefusal, PartyRequest, ReplicaRef};
+use quorate_message::{AdminRequest, Change, PartyRequest, ReplicaRef};
 use quorate_state::Owner;
 use std::collections::BTreeSet;
 
@@ -34,6 +34,7 @@ impl Planner<'_> {
         approvals: Option<u16>,
     ) -> Planned {
         self.require_valid_names(departure, &arrival)?;
+        arrival.replica.map(|id| self.require_unused(id)).transpose()?;
         let members = self.leaving_members(departure)?;
         let mut changes = self.cancel_successors(departure, &members)?;
         changes.extend(departure.parties.iter().cloned().map(Change::RemoveAdmin));
@@ -58,8 +59,8 @@ impl Planner<'_> {
         arrival: &Arrival,
     ) -> Result<(), GovernanceError> {
         let listed = &self.overview.admins.names;
-        if !departure.parties.iter().all(|name| listed.contains(name)) {
-            return Err(CommandRefusal::NotAnAdmin.into());
+        if let Some(name) = departure.parties.iter().find(|name| !listed.contains(name)) {
+            return Err(RefusedError::NoSuchParty(name.clone()).into());
         }
         let with_replica = arrival.with_replica.iter().map(|party| &party.name);
         let without_replica = arrival.without_replica.iter().map(|request| &request.name);

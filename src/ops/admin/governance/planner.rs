@@ -31,12 +31,21 @@ impl Planner<'_> {
         replaces: Option<ReplicaId>,
     ) -> Planned {
         let ReplicaRequest { id, address, identity, .. } = request;
+        self.require_unused(id)?;
         let replaces = replaces.map(|old| self.replica(old)).transpose()?;
         let inherited = replaces.as_ref().map(|replaced| replaced.name.clone());
         // Nobody may propose the name of a removed party (GV-5).
         let inherited = inherited.filter(|name| !self.is_removed_party(name));
         let name = name.or(inherited).unwrap_or_else(|| Name::numbered("replica", id.0));
         Ok(vec![Change::Admit { replica: ReplicaRef { id, name, identity }, address, replaces }])
+    }
+
+    /// Refuses the ID of a member, before the proposal gathers approvals in vain.
+    pub(super) fn require_unused(&self, id: ReplicaId) -> Result<(), CommandRefusal> {
+        match self.overview.configuration.member(id) {
+            Some(_) => Err(CommandRefusal::InUse(id)),
+            None => Ok(()),
+        }
     }
 
     /// Whether this is the owner of a member, but no administrator any more.

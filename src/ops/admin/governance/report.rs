@@ -33,6 +33,7 @@ pub struct ProposalReport {
     pub warnings: Vec<String>,
     /// None for a closed proposal, and without a connection.
     pub consequences: Option<Consequences>,
+    changes_powers: bool,
 }
 
 impl ProposalReport {
@@ -40,7 +41,14 @@ impl ProposalReport {
         let proposal = signed.proposal.clone();
         let approvers = signed.voters(AdminVerdict::Approve).0;
         let warnings = warnings::of(&proposal, |_| None);
-        ProposalReport { proposal, approvers, status, warnings, consequences: None }
+        ProposalReport {
+            proposal,
+            approvers,
+            status,
+            warnings,
+            consequences: None,
+            changes_powers: false,
+        }
     }
 
     pub(super) fn after_vote(
@@ -59,7 +67,9 @@ impl ProposalReport {
         };
         let after = powers.after(&self.proposal);
         let consequences = after.consequences();
-        let mut known = powers.consequences().warnings;
+        let current = powers.consequences();
+        let changes_powers = consequences.to_string() != current.to_string();
+        let mut known = current.warnings;
         let mut warnings = warnings::of(&self.proposal, |client| after.owner_of(client).cloned());
         for warning in &consequences.warnings {
             // Long prefixes are shortened, so one known warning must not stand for a second prefix.
@@ -69,7 +79,12 @@ impl ProposalReport {
                 warnings.push(warning.clone());
             }
         }
-        ProposalReport { warnings, consequences: Some(consequences), ..self }
+        ProposalReport { warnings, consequences: Some(consequences), changes_powers, ..self }
+    }
+
+    /// The parties' powers after the proposal, unless they would stay as they are.
+    pub fn changed_powers(&self) -> Option<&Consequences> {
+        self.consequences.as_ref().filter(|_| self.changes_powers)
     }
 
     pub fn status_word(&self) -> &'static str {
@@ -153,8 +168,7 @@ impl ProposalReport {
             );
         }
         text.extend(
-            self.consequences
-                .iter()
+            self.changed_powers()
                 .map(|consequences| format!("\nIf it is executed now:\n{consequences}")),
         );
         let warnings = String::from_iter(

@@ -57,17 +57,20 @@ export function openGovernance(root, signal) {
     if (!signal.aborted) draw();
   }
 
+  /** Stands in for a list that has not arrived, unless its error is shown instead. */
+  const placeholder = (list, text) => !problems[list].hasChildNodes() && loading(text);
+
   function draw() {
     const governance = lists.proposals;
     const proposals = governance?.proposals.map((each) => proposalEntry(each, governance.admins)) ?? [];
     const tooLarge = governance?.too_large ?? [];
     const requests = lists.requests?.requests.map(requestEntry) ?? [];
     patch(content,
-      governance && [rules(governance), policies(governance), programs(governance.programs)],
+      governance ? [rules(governance), policies(governance), programs(governance.programs)] : placeholder('proposals', 'Reading proposals…'),
       cardsByProposer('Proposals', proposals, view),
       governance && proposals.length === 0 && tooLarge.length === 0 && h('div.card', empty('No open proposals',
         'Administrators propose changes of members, clients, policies and parameters. See ', h('code', 'quorate proposal --help'), '.')),
-      cardsByProposer('Change requests', requests, view),
+      lists.requests ? cardsByProposer('Change requests', requests, view) : placeholder('requests', 'Reading change requests…'),
       tooLarge.length > 0 && oversizedProposals(tooLarge));
     fetchDetails([...proposals, ...requests]);
   }

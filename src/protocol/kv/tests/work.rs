@@ -183,7 +183,7 @@ fn plain_puts_cause_no_debt() {
         }
     }
     assert_eq!(
-        store.state.tree().range(&KeyRange::prefix([quorate_state::namespace::ACCOUNTS])).count(),
+        store.state.tree().range(&KeyRange::prefix([quorate_state::namespace::DEBTS])).count(),
         0
     );
 }

@@ -120,8 +120,9 @@ impl<'a> Users<'a> {
         prove(0, format!("get count/{name}"), format!("state --key count/{name} --value bolt"))
             .await;
 
-        let propose = format!("consent propose --put deals/{name} agreed {AS_ACME}");
-        let request = directory.run(release.other(), &propose).await;
+        let verb = if release.other() == Release::Current { "request" } else { "propose" };
+        let line = format!("consent {verb} --put deals/{name} agreed {AS_ACME}");
+        let request = directory.run(release.other(), &line).await;
         let approve = format!("consent approve {} {AS_BOLT}", request["number"]);
         prove(0, approve, has("deals/", "agreed") + " --consent-of acme,bolt").await;
 
