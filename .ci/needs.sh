@@ -50,7 +50,7 @@ debug_build() { cargo test --no-run; }
 # them would only take time.
 UNOPTIMIZED=(
     quorate clap_builder clap_complete clap_mangen indicatif
-    quorate-admin quorate-console quorate-demo quorate-diagram quorate-import
+    quorate-admin quorate-console quorate-diagram
     quorate-protocol-tests similar snapbox wast
 )
 

@@ -3,7 +3,7 @@
 use crate::Failure;
 use crate::output::escape_controls;
 use quorate_config::regular;
-use quorate_durable::{self as durable, Access, OtherOwner, PartialFile};
+use quorate_os::durable::{self, Access, OtherOwner, PartialFile};
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 

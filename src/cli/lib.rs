@@ -23,6 +23,8 @@ mod files;
 mod globals;
 mod help;
 mod kv;
+#[cfg(feature = "demo")]
+mod playground;
 mod serve;
 mod signals;
 mod tools;

@@ -16,10 +16,12 @@
 //! | `server` | sockets, TLS, HTTP and JSON: the way from a connection to a method |
 //! | `convert` | etcd's messages as operations of the [store](quorate_kv), and back |
 //! | `errors` | etcd's errors, which its clients compare by their text |
+//! | [`import`] | the other direction: a client of etcd that copies its keys into the store |
 //! | `metrics` | what Prometheus reads |
 
 mod convert;
 mod errors;
+pub mod import;
 mod methods;
 mod metrics;
 mod server;

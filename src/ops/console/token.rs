@@ -40,7 +40,7 @@ impl Token {
         let unusable = |error| TokenError::File(path.to_owned(), error);
         if !path.exists() {
             let Token(token) = Token::random()?;
-            quorate_durable::replace_private(path, |file| writeln!(file, "{token}"))
+            quorate_os::durable::replace_private(path, |file| writeln!(file, "{token}"))
                 .map_err(unusable)?;
         }
         let bytes = regular::read(path, MAX_FILE_BYTES).map_err(unusable)?;

@@ -47,7 +47,7 @@ pub fn store(
     progress: impl FnMut(u64, u64),
 ) -> Result<PathBuf, InitError> {
     let path = path(cluster);
-    let written = quorate_durable::replace_private(&path, |inner| {
+    let written = quorate_os::durable::replace_private(&path, |inner| {
         let out = Counting { inner, done: 0, total: base.file_bytes(), progress };
         base.write(&mut BufWriter::with_capacity(BUFFER_BYTES, out))
     });

@@ -3,8 +3,8 @@
 
 use super::ClusterFile;
 use quorate_core::crypto::ClusterId;
-use quorate_durable::{self as durable, OtherOwner};
 use quorate_message::{ActiveEpoch, EpochProof, Member};
+use quorate_os::durable::{self, OtherOwner};
 use rustix::fs::OFlags;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;

@@ -240,7 +240,9 @@ pub fn save_rebuilt(
     }
     require_no_other_cluster(directory, file)?;
     let path = rebuilt_path(directory);
-    match quorate_durable::replace_private(&path, |out| out.write_all(file.to_text().as_bytes())) {
+    match quorate_os::durable::replace_private(&path, |out| {
+        out.write_all(file.to_text().as_bytes())
+    }) {
         Ok(()) => Ok(Some(path)),
         Err(error) => Err(InitError::Write { path, error }.into()),
     }

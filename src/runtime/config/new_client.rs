@@ -5,8 +5,8 @@ use super::paths::{CONFIG, KEYS, paths};
 use super::{ClusterFile, InitError, keys, template};
 use quorate_core::name::Name;
 use quorate_core::types::ClientId;
-use quorate_durable::{self as durable, Access};
 use quorate_message::ClientRequest;
+use quorate_os::durable::{self, Access};
 use quorate_state::Owner;
 use std::path::{Path, PathBuf};
 

@@ -72,7 +72,7 @@ pub(crate) fn refresh_copy(
         }
     }
     if copy.as_ref() != Some(&configured) {
-        quorate_durable::replace_private(path, |out| {
+        quorate_os::durable::replace_private(path, |out| {
             out.write_all(configured.to_text().as_bytes())
         })
         .map_err(|error| failed(InstallError::Io(error)))?;

@@ -135,7 +135,7 @@ impl Volume<'_> {
 }
 
 fn write_private(path: PathBuf, mut input: impl Read) -> Result<PathBuf, VolumeError> {
-    quorate_durable::replace_private(&path, |out| io::copy(&mut input, out).map(drop))
+    quorate_os::durable::replace_private(&path, |out| io::copy(&mut input, out).map(drop))
         .map_err(unusable(&path))?;
     Ok(path)
 }

@@ -65,7 +65,7 @@ impl FirstKey {
         if let Ok(false) = self.0.try_exists() {
             return Ok(());
         }
-        if let Err(error) = quorate_durable::remove(&self.0) {
+        if let Err(error) = quorate_os::durable::remove(&self.0) {
             return Err(NodeError::FirstKeyRemains { path: self.0, error });
         }
         tracing::info!(

@@ -42,7 +42,7 @@ impl Incident {
     }
 
     fn write(&self, path: &Path) -> io::Result<()> {
-        quorate_durable::replace_private(path, |file| file.write_all(&self.to_bytes()))
+        quorate_os::durable::replace_private(path, |file| file.write_all(&self.to_bytes()))
     }
 }
 
@@ -218,7 +218,7 @@ pub fn dismiss(data: &Path, what: Dismissal) -> Result<Vec<PathBuf>, DismissErro
             _ => continue,
         }
         let target = path.with_extension("dismissed");
-        quorate_durable::rename(&path, &target)?;
+        quorate_os::durable::rename(&path, &target)?;
         dismissed.push(target);
     }
     if dismissed.is_empty() { Err(refusal) } else { Ok(dismissed) }

@@ -90,7 +90,7 @@ pub fn save_disk(
                 other => SalvageError::Unusable { data: data.into(), problem: other.to_string() },
             })?;
     let label = DiskLabel { replica: identity.replica, condition };
-    let written = quorate_durable::replace_private(path, |out| {
+    let written = quorate_os::durable::replace_private(path, |out| {
         let mut writer = Writer::for_disk(out, identity.cluster, label)?;
         disk.records().try_for_each(|record| writer.write(&record))?;
         writer.finish().map(drop)

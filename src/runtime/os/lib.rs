@@ -1,5 +1,5 @@
-//! What differs between operating systems. No other crate asks on which one it runs, except in its
-//! tests.
+//! The services of the operating system: [`durable`] files, and whatever differs between systems.
+//! No other crate asks on which system it runs, except in its tests.
 //!
 //! Linux is for production, and macOS only for development. `linux.rs` says what each function is
 //! for, and `macos.rs` what is missing there.
@@ -17,5 +17,6 @@ mod macos;
 #[cfg(target_os = "macos")]
 pub use macos::*;
 
+pub mod durable;
 mod procfs;
 pub use procfs::{Process, ignored_signals, open_files, resident_bytes};

@@ -14,7 +14,7 @@ use quorate_client::Client;
 use quorate_client::internal::{Pace, ReplicaMetrics, SavedSnapshot, save_snapshot};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Span, Timestamp};
-use quorate_durable::{Access, PartialFile};
+use quorate_os::durable::{Access, PartialFile};
 use quorate_state::RawService;
 use serde::Serialize;
 use std::convert::Infallible;
@@ -160,7 +160,7 @@ struct Snapshots<'a> {
 impl Snapshots<'_> {
     /// Deletes the incomplete snapshots that a killed process has left.
     fn open(directory: &Path, cluster: ClusterId) -> io::Result<Snapshots<'_>> {
-        quorate_durable::create_dir_all(directory, Access::Private)?;
+        quorate_os::durable::create_dir_all(directory, Access::Private)?;
         let lock = File::open(directory)?;
         lock.try_lock().map_err(io::Error::other)?;
         let snapshots = Snapshots { directory, cluster, _lock: lock };
@@ -196,7 +196,7 @@ impl Snapshots<'_> {
     /// Deletes all but the latest snapshots.
     fn keep(&self, count: NonZeroUsize) -> io::Result<()> {
         let mut old = self.list()?.into_iter().rev().skip(count.get());
-        old.try_for_each(|time| quorate_durable::remove(&self.path(time)))
+        old.try_for_each(|time| quorate_os::durable::remove(&self.path(time)))
     }
 
     /// Has no colons, which `scp` and `tar` would misread.

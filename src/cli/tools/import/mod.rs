@@ -10,7 +10,7 @@ use crate::{Exit, Failure};
 use clap::Args;
 use indicatif::ProgressBar;
 use progress::Bar;
-use quorate_import::{
+use quorate_gateway::import::{
     EtcdSource, Import, ImportError, ImportOptions, ImportSummary, SourceError, StoreComparison,
     TlsFiles, unless_stopped,
 };

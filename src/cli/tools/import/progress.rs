@@ -1,7 +1,7 @@
 //! Shows what an import is doing.
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_import::{ImportProgress, ImportStage};
+use quorate_gateway::import::{ImportProgress, ImportStage};
 use std::time::Duration;
 
 /// A progress bar, shown only on a terminal.

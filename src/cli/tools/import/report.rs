@@ -2,7 +2,9 @@
 
 use quorate_admin::store_output::KeyJson;
 use quorate_client::Blob;
-use quorate_import::{ImportProblem, ImportSummary, KeyDifference, Plan, StoreComparison, counted};
+use quorate_gateway::import::{
+    ImportProblem, ImportSummary, KeyDifference, Plan, StoreComparison, counted,
+};
 use serde::Serialize;
 
 #[derive(Serialize)]

@@ -3,11 +3,13 @@
 use crate::Failure;
 use crate::globals::{Globals, on_runtime};
 use crate::output::Output;
+use crate::playground::{
+    self, DemoError, DemoOptions, Purpose, ReceiptCheck, Servers, find_replica,
+};
 use crate::serve::listening::Listening;
 use crate::signals::Stops;
 use clap::Args;
 use quorate_core::types::MIN_REPLICAS;
-use quorate_demo::{DemoError, DemoOptions, Purpose, ReceiptCheck, Servers, find_replica};
 use quorate_testkit::ClusterError;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -67,7 +69,7 @@ impl Demo {
         crate::serve::replica::raise_file_limit();
         on_runtime(async {
             let mut stops = Stops::all_fatal()?;
-            let demo = quorate_demo::Demo::prepare(&binary, &options, narrator)?;
+            let demo = playground::Demo::prepare(&binary, &options, narrator)?;
             let result = tokio::select! {
                 result = self.demonstrate(&demo, &byzantine, &binary, output) => result,
                 () = stops.next() => if self.once {
@@ -85,7 +87,7 @@ impl Demo {
     /// Returns only with `--once`, or after a failure.
     async fn demonstrate(
         &self,
-        demo: &quorate_demo::Demo,
+        demo: &playground::Demo,
         byzantine: &[(u16, String)],
         binary: &Path,
         output: Output,

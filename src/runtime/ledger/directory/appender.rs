@@ -5,7 +5,7 @@ use crate::LedgerRecord;
 use crate::file::{BUFFER_BYTES, FileError, FileProblem};
 use crate::format::{Header, LedgerFileKind, Writer};
 use quorate_core::crypto::ClusterId;
-use quorate_durable::{self as durable, Access};
+use quorate_os::durable::{self, Access};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};

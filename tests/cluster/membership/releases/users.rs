@@ -120,7 +120,7 @@ impl<'a> Users<'a> {
         prove(0, format!("get count/{name}"), format!("state --key count/{name} --value bolt"))
             .await;
 
-        let verb = if release.other() == Release::Current { "request" } else { "propose" };
+        let verb = if matches!(release.other(), Release::Current) { "request" } else { "propose" };
         let line = format!("consent {verb} --put deals/{name} agreed {AS_ACME}");
         let request = directory.run(release.other(), &line).await;
         let approve = format!("consent approve {} {AS_BOLT}", request["number"]);

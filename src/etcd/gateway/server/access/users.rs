@@ -1,7 +1,7 @@
 //! Reads and changes the file of users.
 
 use crate::state_machine::access::{Password, Salt, UserName, Users, UsersError, Verifier};
-use quorate_durable::{self as durable, Access, OtherOwner};
+use quorate_os::durable::{self, Access, OtherOwner};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;

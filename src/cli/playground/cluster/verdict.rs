@@ -1,0 +1,92 @@
+//! Gives the testkit's verdict on a cluster of processes.
+
+use super::{Action, Cluster};
+use crate::playground::DemoError;
+use quorate_byzantine::find_behaviour;
+use quorate_testkit::Finding;
+use quorate_testkit::internal::{
+    ProcessError, Processes, WitnessAt, catch_up, find_divergence, find_idle,
+};
+use std::collections::BTreeMap;
+use tokio::task::block_in_place;
+
+/// What healing must not hide from a verdict.
+#[derive(Default)]
+pub(super) struct Incidents {
+    attacks: Vec<Attack>,
+    crashes: Vec<Finding>,
+}
+
+/// The time in which a replica had one behaviour.
+struct Attack {
+    replica: u16,
+    behaviour: &'static str,
+    /// The deviations in the replica's log when it began.
+    earlier_deviations: usize,
+}
+
+impl Incidents {
+    pub(super) fn begin_attack(&mut self, id: u16, behaviour: &'static str, processes: &Processes) {
+        let earlier_deviations = processes.deviations(id);
+        self.attacks.push(Attack { replica: id, behaviour, earlier_deviations });
+    }
+
+    pub(super) fn add_crash(&mut self, replica: u16, error: &ProcessError) {
+        self.crashes.push(Finding::Crashed { replica, cause: error.to_string() });
+    }
+
+    fn find_idle(&self, processes: &Processes) -> impl Iterator<Item = Finding> {
+        self.attacks.iter().enumerate().filter_map(|(index, attack)| {
+            let id = attack.replica;
+            let next = self.attacks[index + 1..].iter().find(|later| later.replica == id);
+            let deviations = || match next {
+                Some(next) => next.earlier_deviations,
+                None => processes.deviations(id),
+            };
+            let is_running = next.is_none() && processes.behaviour(id).is_some();
+            let kind = find_behaviour(attack.behaviour).ok();
+            find_idle(id, kind, is_running, || deviations() > attack.earlier_deviations)
+        })
+    }
+}
+
+impl Cluster {
+    /// Judges everything since the start. The cluster keeps running.
+    pub(crate) async fn judge(
+        &self,
+        allows_idle: bool,
+        allows_divergence: bool,
+    ) -> Result<Vec<Finding>, DemoError> {
+        let mut state = self.state.lock().await;
+        for id in self.ids() {
+            // This records a crash.
+            let _ = state.require_alive(id);
+        }
+        let mut findings = state.incidents.crashes.clone();
+        if !allows_idle {
+            block_in_place(|| findings.extend(state.incidents.find_idle(&state.processes)));
+        }
+        if allows_divergence {
+            return Ok(findings);
+        }
+
+        // Killed and paused replicas cannot show their states.
+        let replica = |id: &u16| state.replicas[usize::from(*id)];
+        let is_running = |id: &u16| !matches!(replica(id).latest, Action::Kill | Action::Pause);
+        let running = Vec::from_iter(self.ids().filter(is_running));
+        let working = self.network.in_quorum(running.clone(), self.committee.quorum());
+        let correct_among = |ids: Vec<u16>| -> BTreeMap<u16, WitnessAt> {
+            let correct = ids.into_iter().filter(|id| replica(id).behaviour().is_none());
+            correct.map(|id| (id, WitnessAt::Address(state.processes.admin(id)))).collect()
+        };
+        let working = correct_among(working);
+        let running = correct_among(running);
+
+        // A replica may hang, and other requests must not wait for it.
+        drop(state);
+        block_in_place(|| catch_up(&working));
+        let divergence = block_in_place(|| find_divergence(&running));
+        findings.extend(divergence.map_err(DemoError::NoVerdict)?);
+        Ok(findings)
+    }
+}
