@@ -23,7 +23,7 @@ const PROTOCOL: &str = "src/protocol";
 const TESTING: &str = "src/testing";
 
 /// It shares a crate with the tasks that run it, so no dependency can keep I/O out of it.
-const GATEWAY_DECISIONS: &str = "src/etcd/gateway/state_machine";
+const GATEWAY_STATE_MACHINE: &str = "src/etcd/gateway/state_machine";
 const SIGNS_OF_IO: [&str; 8] =
     ["tokio", "async ", "::now(", ".elapsed(", "std::fs", "std::thread", "Mutex", "crate::tasks"];
 
@@ -42,7 +42,7 @@ pub fn check() -> Result {
         let selection = format!("--package {client}");
         forbid(client, &selection, |dependency| EXECUTION.contains(&dependency.name.as_str()))?;
     }
-    forbid_io_in(Path::new(GATEWAY_DECISIONS))?;
+    forbid_io_in(Path::new(GATEWAY_STATE_MACHINE))?;
     forbid("the production build", PRODUCTION, |dependency| dependency.is_in(TESTING))?;
     forbid(PROTOCOL, &select_crates_in(PROTOCOL)?, |dependency| {
         dependency.name == "tokio"

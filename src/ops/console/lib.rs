@@ -45,7 +45,7 @@ use quorate_client::{Client, ClientBuilder, ConnectError, KeyValueClient};
 use quorate_config::ConfigError;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ReplicaId, Span};
-use quorate_net::status::MAX_REQUEST_WAIT;
+use quorate_message::node_status::MAX_REQUEST_WAIT;
 use quorate_session::WrongAnswers;
 use std::collections::BTreeSet;
 use std::io;

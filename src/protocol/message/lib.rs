@@ -30,6 +30,7 @@ pub mod genesis;
 mod key_requests;
 mod ledger;
 pub mod new_view;
+pub mod node_status;
 pub mod origin;
 mod packed_new_view;
 pub mod parameters;

@@ -48,7 +48,6 @@ mod peer_connections;
 
 pub mod refusal;
 mod saturation;
-pub mod status;
 pub mod strangers;
 mod tls;
 pub mod trace;

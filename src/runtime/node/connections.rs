@@ -13,10 +13,10 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ClientProcess, ReplicaId};
 use quorate_driver::{ReceiveError, Server};
 use quorate_message::Reject;
+use quorate_message::node_status::ClientsStatus;
 use quorate_net::client_query::ClientQuery;
 use quorate_net::heartbeat;
 use quorate_net::refusal::Counters;
-use quorate_net::status::ClientsStatus;
 use quorate_net::{
     Acceptor, Connection, Directory, FrameError, FrameReader, FrameWriter, Outbox, Principal,
 };

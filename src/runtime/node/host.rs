@@ -7,17 +7,17 @@ use super::heartbeats::Heartbeats;
 use super::incidents::Incidents;
 use super::interceptor::{Inspector, Interceptor};
 use super::metrics::Metrics;
-use super::monitor::{Monitor, milliseconds};
+use super::monitor::Monitor;
 use super::recorder::Recorder;
-use super::report;
+use super::report::{self, StatusSources};
 use super::{NodeError, Published};
 use quorate_config::FileFollower;
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{Epoch, Instant, Seq, Span};
 use quorate_driver::{Disk, EventLoop, Host, LoopProgress, Server, Stage};
-use quorate_net::status::{DiskProblem, NodeStatus, PeerStatus, RunState, TimerStatus};
+use quorate_message::node_status::{DiskProblem, RunState};
 use quorate_net::strangers::thread_cpu_time;
-use quorate_net::{Alarm, ConnectionState, Endpoint, PeerConnections};
+use quorate_net::{Alarm, Endpoint, PeerConnections};
 use quorate_replica::{Effects, Input, Notice, Now, Outgoing, Record, Replica};
 use quorate_storage::{Storage, StorageError};
 use std::mem::{replace, take};
@@ -296,64 +296,24 @@ impl NodeHost {
     }
 
     fn publish_now(&mut self, replica: &Replica, run_state: RunState) {
-        let clocks = self.clock.now();
-        let now = clocks.instant;
-        let primary = replica.epoch().committee().primary(replica.view()).0;
-        self.metrics.set_pending_checkpoint_writes(self.storage.states_waiting());
-        let split = replica.split();
-        self.monitor.report_split(split.as_ref());
-        let mut status = NodeStatus {
+        let now = self.clock.now();
+        let sources = StatusSources {
+            storage: &self.storage,
+            endpoint: &self.endpoint,
+            peers: &self.peers,
+            shared_keys: &self.published.shared_keys,
+            incidents: &self.incidents,
+            evidence: &self.published.evidence(),
+            monitor: &mut self.monitor,
             run_state,
             checkpoint_write_error: self.checkpoint_write_error,
-            next_deadline_ms: milliseconds(replica.next_deadline().since(now)),
-            view_change_timer: replica.complaint_due().map(|due| TimerStatus {
-                suspected_primary: primary,
-                next_view: replica.next_view().0,
-                expires_in_ms: milliseconds(due.since(now)),
-            }),
-            last_view_change: self.monitor.last_view_change(now),
-            peers: self.peers(now),
-            floods: self.endpoint.floods().recent(),
-            sync_ms: self.monitor.median_sync().map(milliseconds),
-            disk: report::disk_status(self.storage.health()),
-            diverged_at: self.incidents.diverged_at(),
-            uncertified_state: report::uncertified_state(replica, split.as_ref()),
-            split: split.as_ref().map(report::split_status),
-            ..report::status_of(replica, self.published.cluster(), primary, clocks)
         };
-        status.no_progress_ms = milliseconds(self.monitor.measure_wait(now, &status));
-        status.waits = self.monitor.waits.sample(now, replica, &status);
-        self.monitor.record_progress(now, &status);
+        let status = sources.into_status(replica, now);
+        self.metrics.set_pending_checkpoint_writes(self.storage.states_waiting());
+        self.monitor.report_split(replica.split().as_ref());
+        self.monitor.record_progress(now.instant, &status);
         self.monitor.report_foreign_key(&status);
         self.heartbeats.assess(&status, replica.epoch().committee());
         self.published.set_status(status);
-    }
-
-    fn peers(&self, now: Instant) -> Vec<PeerStatus> {
-        let peer = |connection: &Arc<quorate_net::PeerConnection>| {
-            let latest = self.monitor.latest_from(connection.to());
-            let reach = connection.state();
-            let key = self.endpoint.directory().key_of(connection.to());
-            PeerStatus {
-                id: connection.to().0,
-                connected: reach == ConnectionState::Connected,
-                reason: match reach {
-                    ConnectionState::Unreachable(why)
-                    | ConnectionState::Refused(why)
-                    | ConnectionState::KeyRefused(why) => Some(why.to_string()),
-                    ConnectionState::Connected | ConnectionState::Dialing => None,
-                },
-                last_seen_ago_ms: latest.received_at.map(|at| milliseconds(now.since(at))),
-                behind_ms: latest.behind.map(milliseconds),
-                saturated_kbit_s: connection.saturated_kbit_per_second(),
-                is_key_shared: key.is_some_and(|key| {
-                    self.published.shared_keys.lock().is_shared(key, std::time::Instant::now())
-                }),
-                view: latest.status.map(|(view, ..)| view),
-                executed: latest.status.map(|(_, executed, _)| executed),
-                stable: latest.status.map(|(.., stable)| stable),
-            }
-        };
-        self.peers.all().iter().map(peer).collect()
     }
 }

@@ -2,8 +2,8 @@
 
 use quorate_core::crypto::Signer;
 use quorate_core::types::Instant;
+use quorate_message::node_status::NodeStatus;
 use quorate_message::{ActiveEpoch, VerifiedPeerMessage};
-use quorate_net::status::NodeStatus;
 use quorate_replica::{Outgoing, Replica};
 use std::sync::Arc;
 

@@ -89,7 +89,9 @@ mod waits;
 pub use builder::NodeBuilder;
 pub use error::NodeError;
 pub use quorate_config::ConfigError;
-pub use quorate_net::status::{DiskProblem, NodeStatus, ReportedParticipation, Role, RunState};
+pub use quorate_message::node_status::{
+    DiskProblem, NodeStatus, ReportedParticipation, Role, RunState,
+};
 pub use running::Node;
 
 /// For Quorate's own binary and tests. Not part of the public API.

@@ -6,9 +6,9 @@ use super::metrics::{Metrics, Phase, Sender};
 use super::progress::{Position, Progress};
 use super::waits::Waits;
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
+use quorate_message::node_status::{NodeStatus, ViewChangeStatus};
 use quorate_message::{ActiveEpoch, Reject, VerifiedPeerMessage};
-use quorate_net::status::{NodeStatus, ViewChangeStatus};
-use quorate_replica::{Input, Notice, Record, Split, ViewChangeReason};
+use quorate_replica::{Input, Notice, Record, Replica, Split, ViewChangeReason};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -89,10 +89,11 @@ impl Monitor {
 
     /// Returns how long requests or a view change have waited while nothing was executed. Unlike
     /// the timers of the protocol, this does not restart with each view.
-    pub(super) fn measure_wait(&mut self, now: Instant, status: &NodeStatus) -> Span {
-        let is_waiting = status.memory.waiting_requests > 0 || !status.active;
-        let earlier = self.waiting.filter(|(executed, _)| *executed == status.executed);
-        self.waiting = is_waiting.then(|| earlier.unwrap_or((status.executed, now)));
+    pub(super) fn measure_wait(&mut self, now: Instant, replica: &Replica) -> Span {
+        let is_waiting = replica.memory_usage().waiting > 0 || !replica.is_active();
+        let executed = replica.executed().0;
+        let earlier = self.waiting.filter(|(then, _)| *then == executed);
+        self.waiting = is_waiting.then(|| earlier.unwrap_or((executed, now)));
         self.waiting.map_or(Span::ZERO, |(_, since)| now.since(since))
     }
 

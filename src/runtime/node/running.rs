@@ -4,7 +4,7 @@ use crate::NodeError;
 use crate::shared_keys::SharedKeys;
 use quorate_core::sync::Mutex;
 use quorate_driver::Server;
-use quorate_net::status::{EvidenceRecord, NodeStatus};
+use quorate_message::node_status::{EvidenceRecord, NodeStatus};
 use quorate_replica::Input;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -131,15 +131,13 @@ struct StatusSnapshot {
 }
 
 impl StatusSnapshot {
-    fn now(mut status: NodeStatus, evidence: &[EvidenceRecord]) -> StatusSnapshot {
-        status.evidence = evidence.iter().map(|record| record.summary.clone()).collect();
+    fn now(status: NodeStatus) -> StatusSnapshot {
         StatusSnapshot { status: Arc::new(status), at: Instant::now() }
     }
 }
 
 /// The status and evidence that the event loop publishes for other threads.
 pub(crate) struct Published {
-    cluster: String,
     status: watch::Sender<StatusSnapshot>,
     evidence: Mutex<Arc<Vec<EvidenceRecord>>>,
     /// What the incoming connections add to the next status.
@@ -148,21 +146,12 @@ pub(crate) struct Published {
 
 impl Published {
     pub(crate) fn new(
-        cluster: String,
         status: NodeStatus,
         evidence: Vec<EvidenceRecord>,
+        shared_keys: Mutex<SharedKeys>,
     ) -> Published {
-        let status = watch::Sender::new(StatusSnapshot::now(status, &evidence));
-        Published {
-            cluster,
-            status,
-            evidence: Mutex::new(Arc::new(evidence)),
-            shared_keys: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn cluster(&self) -> String {
-        self.cluster.clone()
+        let status = watch::Sender::new(StatusSnapshot::now(status));
+        Published { status, evidence: Mutex::new(Arc::new(evidence)), shared_keys }
     }
 
     /// The latest status, with its times moved forward to now.
@@ -173,7 +162,7 @@ impl Published {
     }
 
     pub(crate) fn set_status(&self, status: NodeStatus) {
-        self.status.send_replace(StatusSnapshot::now(status, &self.evidence()));
+        self.status.send_replace(StatusSnapshot::now(status));
     }
 
     pub(crate) fn evidence(&self) -> Arc<Vec<EvidenceRecord>> {

@@ -12,13 +12,15 @@ use super::metrics::Metrics;
 use super::monitor::Monitor;
 use super::platform::{SpareThread, System, start_worker};
 use super::recorder::Recorder;
-use super::report;
+use super::report::StatusSources;
 use super::{Node, NodeBuilder, NodeError, Published, admin, lost_proofs};
 use quorate_config::{FileFollower, base_file};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_driver::{Host, QueueLimits, Server, require_version};
+use quorate_message::node_status::RunState;
 use quorate_message::{ActiveEpoch, Verifier};
+use quorate_net::PeerConnections;
 use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
 use quorate_replica::{DiskContents, Effects, LostProofs, Replica, StartOptions, VerifiedRecord};
@@ -228,12 +230,25 @@ async fn assemble(
     server.follow_epoch(replica.epoch());
     options.interceptor.on_epoch(replica.epoch(), replica.vote_signer());
 
-    let primary = replica.epoch().committee().primary(replica.view()).0;
-    let cluster = cluster.0.to_string();
-    let status = report::status_of(&replica, cluster.clone(), primary, clock.now());
     let incidents = Incidents::open(&config.data, &replica)
         .map_err(|error| NodeError::Incidents(config.data.clone(), error))?;
-    let published = Arc::new(Published::new(cluster, status, incidents.evidence(&replica)));
+    let evidence = incidents.evidence(&replica);
+    let mut monitor = Monitor::new(Arc::clone(&metrics));
+    let peers = Arc::new(PeerConnections::default());
+    let shared_keys = Default::default();
+    let sources = StatusSources {
+        storage: &storage,
+        endpoint: &endpoint,
+        peers: &peers,
+        shared_keys: &shared_keys,
+        incidents: &incidents,
+        evidence: &evidence,
+        monitor: &mut monitor,
+        run_state: RunState::Running,
+        checkpoint_write_error: None,
+    };
+    let status = sources.into_status(&replica, clock.now());
+    let published = Arc::new(Published::new(status, evidence, shared_keys));
     let heartbeats = Arc::new(Heartbeats::new(config.settings));
     let recorder = Arc::new(Recorder::new(clock));
     let mut tasks = JoinSet::new();
@@ -243,11 +258,11 @@ async fn assemble(
         storage,
         interceptor: options.interceptor,
         inspector: options.inspector.clone(),
-        peers: Arc::default(),
+        peers,
         alarm: Alarm::default(),
         clock,
         metrics: Arc::clone(&metrics),
-        monitor: Monitor::new(Arc::clone(&metrics)),
+        monitor,
         published: Arc::clone(&published),
         heartbeats: Arc::clone(&heartbeats),
         recorder: Arc::clone(&recorder),

@@ -6,7 +6,7 @@
 
 use super::monitor::milliseconds;
 use quorate_core::types::{ClientId, Instant, Span};
-use quorate_net::status::{MAX_WAITING_PARTIES, NodeStatus, WaitStatus};
+use quorate_message::node_status::{MAX_WAITING_PARTIES, PeerStatus, WaitStatus};
 use quorate_replica::Replica;
 use std::collections::BTreeMap;
 
@@ -40,9 +40,9 @@ impl Waits {
         &mut self,
         now: Instant,
         replica: &Replica,
-        status: &NodeStatus,
+        peers: &[PeerStatus],
     ) -> Vec<WaitStatus> {
-        let epoch_and_view = (status.epoch, status.view);
+        let epoch_and_view = (replica.epoch().number().0, replica.view().0);
         if let Some(oldest) = self.oldest.take()
             && oldest.epoch_and_view != epoch_and_view
             && oldest.nearly_due_at <= now
@@ -51,12 +51,14 @@ impl Waits {
         }
 
         // A primary is no witness of itself, and none can order anything without a quorum.
-        let connected = 1 + status.peers.iter().filter(|peer| peer.connected).count();
-        let is_witness = !status.is_primary() && connected >= replica.epoch().committee().quorum();
+        let connected = 1 + peers.iter().filter(|peer| peer.connected).count();
+        let committee = replica.epoch().committee();
+        let primary = committee.primary(replica.view());
+        let is_witness = primary != replica.id() && connected >= committee.quorum();
         let nearly_due = Span(replica.deadline().0 / 100 * NEARLY_DUE_PERCENT);
         for (client, waited) in replica.waits().filter(|(_, wait)| is_witness && *wait >= MIN_WAIT)
         {
-            let Some(wait) = describe(client, waited, replica, status.primary) else { continue };
+            let Some(wait) = describe(client, waited, replica, primary.0) else { continue };
             self.note(now, &wait);
             if self.oldest.as_ref().is_none_or(|oldest| oldest.wait.longest_ms < wait.longest_ms) {
                 let nearly_due_at = now.plus(nearly_due.minus(waited));

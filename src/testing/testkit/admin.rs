@@ -1,8 +1,8 @@
 //! The pages at the admin address of a node on this machine.
 
 use crate::http;
-use quorate_net::status::EvidenceRecord;
-use quorate_net::status::NodeStatus;
+use quorate_message::node_status::EvidenceRecord;
+use quorate_message::node_status::NodeStatus;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use crate::faults::torture::Load;
 use crate::support::{POLL_INTERVAL, ReplicaProcesses, status_of, until, until_found};
 use binaries::{Directory, Release};
 use quorate_core::random::Random;
-use quorate_net::status::NodeStatus;
+use quorate_message::node_status::NodeStatus;
 use quorate_testkit::internal::{ProcessError, admin};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -149,8 +149,8 @@ fn six_replicas_at_four_to_two_do_not_pause() {
 fn one_peer_cannot_make_a_replica_sign_ahead() {
     let mut solo = Solo::new(1);
     assert_eq!(signed(&solo.decide_up_to(32)), [8]);
-    assert_eq!(signed(&solo.checkpoint_from(2, 32, solo.state_at(32).digest())), []);
-    assert_eq!(signed(&solo.checkpoint_from(3, 16, Digest::of(b"other"))), []);
+    assert_eq!(signed(&solo.checkpoint_from(2, 32, solo.state_at(32).digest())), [0_u64; 0]);
+    assert_eq!(signed(&solo.checkpoint_from(3, 16, Digest::of(b"other"))), [0_u64; 0]);
     assert_eq!(signed(&solo.checkpoint_from(0, 8, solo.state_at(8).digest())), [16]);
 }
 
@@ -191,7 +191,7 @@ fn first_saved_state_is_overwritten_before_anything_is_signed() {
     solo.holds_saves = true;
     let mut out = restart_with(&mut solo, Release::Old);
     out.extend(solo.decide_up_to(16));
-    assert_eq!(signed(&out), []);
+    assert_eq!(signed(&out), [0_u64; 0]);
     assert_eq!(signed(&solo.write_states()), [16]);
     assert_ne!(solo.disk.states[&Seq(8)].digest(), abandoned);
 

@@ -110,7 +110,7 @@ fn replica_whose_disk_lags_stops_signing_until_it_has_caught_up() {
     solo.advance_to(8);
     solo.holds_saves = true;
     assert_eq!(signed(&solo.advance_to(40)), [16, 24, 32, 40]);
-    assert_eq!(signed(&solo.decide_up_to(48)), []);
+    assert_eq!(signed(&solo.decide_up_to(48)), [0_u64; 0]);
     assert_eq!(signed(&solo.write_states()), [48]);
 }
 
@@ -163,7 +163,7 @@ fn last_state_of_an_epoch_is_saved_before_it_is_signed_and_stays() {
     assert_eq!(signed(&solo.write_states()), [40]);
 
     // To save the stable state now would delete the one that it has signed.
-    assert_eq!(saved(&solo.input(Input::Stops)), []);
+    assert_eq!(saved(&solo.input(Input::Stops)), [0_u64; 0]);
 }
 
 /// LG-1: by the time of the read, the log may have the next epoch's certificate for that number.
@@ -185,7 +185,7 @@ fn checkpoints_after_a_transfer_wait_for_the_fetched_state() {
     behind.solo.holds_saves = true;
     assert_eq!(saved(&behind.finish()), [40]);
     let out = behind.solo.decide_up_to(48);
-    assert_eq!(signed(&out), []);
+    assert_eq!(signed(&out), [0_u64; 0]);
     assert!(signed(&behind.solo.write_states()).contains(&40));
 }
 
@@ -203,7 +203,7 @@ fn replica_goes_on_while_a_checkpoint_is_hashed() {
         let now = solo.clock_at(solo.now);
         let mut effects = solo.replica.as_mut().expect("it runs").handle(now, input);
         chores.extend(effects.take_chores());
-        assert_eq!(signed(&solo.apply(effects)), []);
+        assert_eq!(signed(&solo.apply(effects)), [0_u64; 0]);
     }
     assert_eq!(solo.executed(), 17);
     let hashed = chores.pop().and_then(|chore| chore.run()).expect("a result");

@@ -9,7 +9,7 @@ use clap::Args;
 use quorate_admin::health::{Checkup, HealthVerdict, Observer};
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
-use quorate_net::status::MAX_REQUEST_WAIT;
+use quorate_message::node_status::MAX_REQUEST_WAIT;
 use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 

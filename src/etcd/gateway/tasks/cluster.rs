@@ -8,7 +8,7 @@ use crate::state_machine::{Change, Machine, Page, Question, Reply, Ticket, Topic
 use quorate_client::internal::{current_epoch, probe};
 use quorate_client::{Client, Error, KeyValueClient, ReadMode};
 use quorate_kv::{KvOperation, KvOutcome, KvResult, Range};
-use quorate_net::status::MAX_REQUEST_WAIT;
+use quorate_message::node_status::MAX_REQUEST_WAIT;
 use quorate_session::mirror::RevisionCheck;
 use quorate_state::KeyRange;
 use std::sync::{Arc, Weak};

@@ -8,9 +8,9 @@ use quorate_client::internal::Survey;
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId, Span};
+use quorate_message::node_status::NodeStatus;
 use quorate_message::proposal::MAX_LIFETIME;
 use quorate_message::{Admins, Change, ChangeProposal, Learner, NextMember, Overview, Parameters};
-use quorate_net::status::NodeStatus;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 

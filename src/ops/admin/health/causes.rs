@@ -5,7 +5,9 @@ use super::split::{self, Side, WayOut};
 use super::{Awaited, Observations, Replicas, Row, clocks, links, rounded_span};
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::Parameters;
-use quorate_net::status::{DiskStatus, FloodSender, NodeStatus, highest_credible, is_data_full};
+use quorate_message::node_status::{
+    DiskStatus, FloodSender, NodeStatus, highest_credible, is_data_full,
+};
 use std::collections::BTreeSet;
 
 /// Syncs are reported from this duration, which is far above that of a working disk.

@@ -3,7 +3,7 @@
 use super::{Checkup, ConfirmedWait, HealthVerdict, OutdatedClients, Replicas, Row};
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, ReplicaId};
-use quorate_net::status::{ClientsStatus, NodeStatus};
+use quorate_message::node_status::{ClientsStatus, NodeStatus};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 

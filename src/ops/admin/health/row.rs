@@ -7,11 +7,11 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::hex::unhex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Malformed, Wire};
-use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verifier};
-use quorate_net::status::{
+use quorate_message::node_status::{
     FloodSender, MAX_REPORTED_FLOODS, MAX_REQUEST_WAIT, NodeStatus, NotReady, PeerStatus,
     ReportedParticipation, highest_credible,
 };
+use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verifier};
 use quorate_receipt::verifier_after;
 use std::collections::BTreeMap;
 use std::time::Duration;

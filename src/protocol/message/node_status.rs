@@ -1,11 +1,12 @@
 //! The status and the evidence that a node shows to operators.
 //!
-//! The names of the fields are part of the interface: they are the names in the JSON.
+//! These messages are JSON, and play no part in agreement. The names of their fields are part of the
+//! interface.
 
+use crate::{EpochProof, Evidence};
 use quorate_core::hex::unhex;
 use quorate_core::types::Principal;
 use quorate_core::wire::{self, List};
-use quorate_message::{EpochProof, Evidence};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
