@@ -154,13 +154,9 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let exit = match &error {
             Error::Service(_) | Error::InvalidRequest(_) => Exit::Refused,
-            Error::Unknown { .. }
-            | Error::NotSent { .. }
-            | Error::NoQuorum { .. }
-            | Error::Closed
-            | Error::ReadFailure(_) => Exit::NoQuorum,
             Error::NotAuthorised(_) => Exit::NotAuthorised,
             Error::Unreadable => Exit::NotVerified,
+            _ => Exit::NoQuorum,
         };
         let name = match &error {
             Error::Unknown { .. } | Error::Closed => "unknown_outcome",

@@ -118,7 +118,7 @@ impl Globals {
         };
         files::require_new(file)?;
         self.run(async |client| {
-            let Receipted { result: answer, receipt } =
+            let Receipted { result: answer, receipt, .. } =
                 client.execute_with_receipt(operation).await?;
             let saved = match receipt {
                 Ok(receipt) => files::write_new(file, &receipt.to_bytes()),

@@ -60,6 +60,7 @@ pub fn run<T>(
 }
 
 impl From<LedgerError> for Failure {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn from(error: LedgerError) -> Failure {
         match error {
             LedgerError::Client(error) => error.into(),
@@ -72,6 +73,7 @@ impl From<LedgerError> for Failure {
             LedgerError::Invalid(quorate_ledger::ReplayError::Version(..)) => Failure::local(error),
             LedgerError::Invalid(_) => Failure::not_verified(error),
             LedgerError::Base(_) | LedgerError::Write { .. } => Failure::local(error),
+            _ => quorate_core::unknown_variant(),
         }
     }
 }

@@ -55,7 +55,7 @@ impl Call {
         let input = read_value(&self.input)?[..].into();
         let call = KvOperation::Call { prefix: self.prefix.clone(), input, code: self.expect_code };
         let (done, saved) = globals.execute(call, self.receipt.as_deref())?;
-        let Called { output, code, at, time } = Called::from_outcome(done)?;
+        let Called { output, code, at, time, .. } = Called::from_outcome(done)?;
         let printed = match globals.output() {
             Output::Table => print_value(&output),
             Output::Json => print_json(&CalledJson {

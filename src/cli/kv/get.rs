@@ -8,7 +8,7 @@ use crate::globals::{Globals, Saved};
 use crate::output::{Output, print, print_json, print_value};
 use clap::Args;
 use quorate_admin::store_output::{ItemJson, Writers};
-use quorate_client::{Error, ReadMode, ReadResult};
+use quorate_client::{Error, ReadMode};
 use quorate_kv::{Action, Item, KvOperation, KvOutcome, Range};
 use quorate_session::ReadSource;
 use quorate_state::KeyRange;
@@ -56,13 +56,19 @@ struct GetJson {
     how: SourceJson,
 }
 
+struct Answer {
+    found: Option<Item>,
+    how: ReadSource,
+    saved: Saved,
+}
+
 impl Get {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let key = text_or_hex(&self.key, &self.key_hex).unwrap_or_default();
         if self.prefix {
             return self.list.list(globals, key, &self.options);
         }
-        let (ReadResult { found, how }, saved) = self.read(globals, &key)?;
+        let Answer { found, how, saved } = self.read(globals, &key)?;
         let mut writers = self.options.writer.then(Writers::default);
         if let (Some(writers), Some(item)) = (&mut writers, &found) {
             globals.run(async |client| writers.learn(client, [item.writer]).await)?;
@@ -86,29 +92,26 @@ impl Get {
     }
 
     /// Reads the value, and saves the receipt if requested.
-    fn read(
-        &self,
-        globals: &Globals,
-        key: &[u8],
-    ) -> Result<(ReadResult<Option<Item>>, Saved), Failure> {
+    fn read(&self, globals: &Globals, key: &[u8]) -> Result<Answer, Failure> {
         let default = if self.receipt.is_some() { ReadFrom::Ordered } else { ReadFrom::Quorum };
         let range = Range { revision: self.options.revision, ..Range::of(KeyRange::single(key)) };
-        let first = |items: Vec<Item>, how| ReadResult { found: items.into_iter().next(), how };
+        let first =
+            |items: Vec<Item>, how, saved| Answer { found: items.into_iter().next(), how, saved };
         match (self.options.mode(default), &self.receipt) {
             (how, None) => {
                 let read = globals.run(async |client| client.range(range, how).await)?;
-                Ok((first(read.found.items, read.how), Ok(())))
+                Ok(first(read.found.items, read.how, Ok(())))
             }
             (ReadMode::Quorum, Some(_)) => {
                 Err(Failure::usage("a quorum read has no receipt: add --read ordered"))
             }
-            (ReadMode::Ordered, Some(file)) => {
+            (_, Some(file)) => {
                 let operation = KvOperation::Do(Action::Range(range));
                 let ((at, outcome), saved) = globals.execute(operation, Some(file))?;
                 let KvOutcome::Range { items, .. } = outcome else {
                     return Err(Error::Unreadable.into());
                 };
-                Ok((first(items.0, ReadSource::Ordered { seq: at.seq }), saved))
+                Ok(first(items.0, ReadSource::Ordered { seq: at.seq }, saved))
             }
         }
     }

@@ -102,10 +102,12 @@ impl NetworkRequest {
 }
 
 impl NetworkReport {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn of(cluster: &Cluster) -> NetworkReport {
         let name = |site| match site {
             Site::Replica(id) => cluster.name(id).to_owned(),
             Site::Client(number) => cluster.clients[number].clone(),
+            _ => quorate_core::unknown_variant(),
         };
         let report = |(ends, link): ([Site; 2], Condition)| LinkReport {
             between: ends.map(name),

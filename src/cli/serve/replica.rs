@@ -116,6 +116,7 @@ pub fn raise_file_limit() {
 }
 
 impl From<NodeError> for Failure {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn from(error: NodeError) -> Failure {
         let exit = match &error {
             NodeError::Storage(error) if error.ended_for_lack_of_space() => Exit::Temporary,
@@ -138,6 +139,7 @@ impl From<NodeError> for Failure {
             | NodeError::Listen { .. }
             | NodeError::System { .. }
             | NodeError::Bug => Exit::Temporary,
+            _ => quorate_core::unknown_variant(),
         };
         Failure::new(exit, error)
     }

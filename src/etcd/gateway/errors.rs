@@ -78,6 +78,7 @@ fn exceeded_own(limit: &'static str, why: &impl Display) -> Status {
 
 /// The error of a failed request. Clients of etcd do not repeat a write after any of these, so an
 /// unknown outcome stays unknown.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn of(error: &Error) -> Status {
     match error {
         Error::Service(refusal) => of_refusal(refusal),
@@ -102,6 +103,7 @@ pub(super) fn of(error: &Error) -> Status {
             warn("no_answer", "a request failed", error);
             timeout()
         }
+        _ => quorate_core::unknown_variant(),
     }
 }
 
@@ -129,6 +131,7 @@ pub(super) fn pause_of(refusal: &KvRefusal) -> Option<Duration> {
     Some(Duration::from_millis(retry_after.0.div_ceil(1_000)))
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn of_refusal(refusal: &KvRefusal) -> Status {
     match refusal {
         KvRefusal::KeyEmpty => empty_key(),
@@ -172,10 +175,12 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         KvRefusal::Unreadable | KvRefusal::WriteAsQuery | KvRefusal::Nesting => {
             Status::internal(refusal.to_string())
         }
+        _ => quorate_core::unknown_variant(),
     }
 }
 
 /// etcd has no policies, so no client expects an exact text.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn of_policy(error: &PolicyError) -> Status {
     let code = match error {
         PolicyError::WriteOnce { .. }
@@ -193,11 +198,13 @@ fn of_policy(error: &PolicyError) -> Status {
         PolicyError::Modified { .. }
         | PolicyError::Closed { .. }
         | PolicyError::Withdrawn { .. } => Code::Aborted,
+        _ => quorate_core::unknown_variant(),
     };
     Status::new(code, error.to_string())
 }
 
 /// A caller must tell a refusal by the program's rules from a bug of the program.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn of_program(error: &ProgramError) -> Status {
     let code = match error {
         ProgramError::NoProgram { .. } => Code::NotFound,
@@ -207,6 +214,7 @@ fn of_program(error: &ProgramError) -> Status {
             Code::Aborted
         }
         ProgramError::ModuleSize { .. } => Code::InvalidArgument,
+        _ => quorate_core::unknown_variant(),
     };
     Status::new(code, error.to_string())
 }

@@ -44,6 +44,7 @@ impl IntoResponse for ApiError {
 }
 
 impl From<Error> for ApiError {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn from(error: Error) -> ApiError {
         match error {
             Error::Service(KvRefusal::Denied(denial @ Denial::Forbidden { .. })) => {
@@ -68,6 +69,7 @@ impl From<Error> for ApiError {
             | Error::NoQuorum { .. }
             | Error::Closed
             | Error::ReadFailure(_) => ApiError::unavailable(error),
+            _ => quorate_core::unknown_variant(),
         }
     }
 }

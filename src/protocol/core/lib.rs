@@ -31,3 +31,26 @@ macro_rules! serialize_as_text {
         }
     )+};
 }
+
+/// The last arm of a `match` that names every variant of a `non_exhaustive` enum.
+///
+/// Such enums are part of the public API, where they must be able to grow. But our own crates
+/// require exactly the same version of each other, so they never meet an unknown variant. Deny
+/// `clippy::wildcard_enum_match_arm` in the calling function, so that a new variant is still
+/// reported there.
+#[track_caller]
+pub fn unknown_variant() -> ! {
+    unreachable!("a match lacks a variant of an enum from the same release")
+}
+
+/// Implements `Debug` for handles whose fields are secret, or of no use to their callers.
+#[macro_export]
+macro_rules! debug_as_name {
+    ($name:ident $($lifetime:lifetime)?) => {
+        impl std::fmt::Debug for $name$(<$lifetime>)? {
+            fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                out.debug_struct(stringify!($name)).finish_non_exhaustive()
+            }
+        }
+    };
+}

@@ -122,6 +122,7 @@ pub enum LeaseOperation {
 
 /// An action on one key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
 pub enum Action {
     /// Reads keys.
     Range(Range),
@@ -155,6 +156,7 @@ pub struct Range {
 
 /// What a range returns of each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
 pub enum Content {
     /// The key and its value.
     Items,
@@ -184,6 +186,7 @@ pub struct Sort {
 
 /// A field of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
 pub enum Field {
     /// The key.
     Key,
@@ -261,6 +264,7 @@ pub struct Compare {
 
 /// The expected field of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
 pub enum Target {
     /// The value.
     Value(Blob),
@@ -323,6 +327,7 @@ pub enum KvResult {
 
 /// The outcome of an action or of a whole operation.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
 pub enum KvOutcome {
     /// The keys of a range.
     Range {
@@ -347,12 +352,15 @@ pub enum KvOutcome {
         previous: List<Item>,
     },
     /// The outcomes of a transaction and of the nested ones that were executed.
+    #[doc(hidden)]
     Txn(List<BlockOutcome>),
     /// The outcome of a nested transaction, by its index in the list of outcomes.
     Nested(u32),
     /// There is only the revision.
+    #[doc(hidden)]
     Revision,
     /// A lease that was created, renewed or asked for.
+    #[doc(hidden)]
     Lease {
         /// How long it lives after each renewal.
         ttl: Span,
@@ -362,8 +370,10 @@ pub enum KvOutcome {
         keys: List<Blob>,
     },
     /// The IDs of the leases that the client may see.
+    #[doc(hidden)]
     Leases(List<LeaseId>),
     /// Changes of keys.
+    #[doc(hidden)]
     Events {
         /// The changes in order.
         events: List<Event>,
@@ -372,6 +382,7 @@ pub enum KvOutcome {
         through: u64,
     },
     /// The size of the store.
+    #[doc(hidden)]
     Size {
         /// The lowest revision that can be read; 0 if no history was deleted.
         first: u64,
@@ -383,10 +394,13 @@ pub enum KvOutcome {
         leases: u64,
     },
     /// A change request after the operation, with its edits.
+    #[doc(hidden)]
     Request(Box<ChangeRequest>, List<Edit>),
     /// The next change requests that the client may see.
+    #[doc(hidden)]
     Requests(List<ChangeRequest>),
     /// The bytes that count against the quotas. Those who use none are left out.
+    #[doc(hidden)]
     Usage {
         /// Each client's keys and leases.
         clients: List<(ClientId, u64)>,
@@ -394,6 +408,7 @@ pub enum KvOutcome {
         parties: List<(Owner, u64)>,
     },
     /// A program has accepted a call, and its changes were made.
+    #[doc(hidden)]
     Called {
         /// The SHA-256 of the module that ran.
         code: Digest,
@@ -403,6 +418,7 @@ pub enum KvOutcome {
         time: Timestamp,
     },
     /// A page of the history of a key.
+    #[doc(hidden)]
     History(HistoryPage),
 }
 
@@ -417,6 +433,7 @@ pub struct BlockOutcome {
 
 /// Why an operation was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+#[non_exhaustive]
 pub enum KvRefusal {
     /// The operation is malformed.
     #[error("malformed operation: client and replica may have different versions")]
@@ -480,7 +497,11 @@ pub enum KvRefusal {
     Future,
     /// The operation exceeds a limit of the store.
     #[error(transparent)]
-    Limit(#[from] LimitError),
+    Limit(
+        #[doc(hidden)]
+        #[from]
+        LimitError,
+    ),
     /// The data would exceed the limit of the cluster.
     #[error(
         "the cluster is full: its data would exceed {limit} bytes. Delete keys, or raise the limit \
@@ -771,6 +792,7 @@ impl KvOperation {
 
 impl Event {
     /// Decodes an event of a stream.
+    #[doc(hidden)]
     pub fn from_bytes(bytes: &[u8]) -> Result<Event, Malformed> {
         wire::decode(bytes, wire::MAX_BYTES)
     }

@@ -8,6 +8,7 @@ use quorate_program::limits::MAX_MODULE_BYTES;
 
 /// Why a call or an upload has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+#[non_exhaustive]
 pub enum ProgramError {
     #[error(
         "\"{}\" is not the prefix of a program: see 'quorate policy list'", prefix.escape_ascii()

@@ -65,6 +65,7 @@ pub fn each_right(granted: &Rights) -> Vec<String> {
 }
 
 /// A policy: `write-once`, `owned`, `consent of 2 of acme, bolt, cora` or `program with SHA-256 ...`.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub fn policy(policy: &Policy) -> String {
     match policy {
         Policy::WriteOnce => "write-once".into(),
@@ -72,6 +73,7 @@ pub fn policy(policy: &Policy) -> String {
         Policy::Consent { needed, parties } => format!("consent of {needed} of {}", names(parties)),
         Policy::Program { code: None } => "paused program".into(),
         Policy::Program { code: Some(code) } => format!("program with SHA-256 {code}"),
+        _ => quorate_core::unknown_variant(),
     }
 }
 

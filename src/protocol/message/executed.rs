@@ -23,5 +23,6 @@ pub struct ExecutedOperation {
     /// decodes them.
     pub writes: Vec<KeyWrite>,
     /// The change of replicas, clients or administrators that it made, with the approvers.
+    #[doc(hidden)]
     pub change: Option<ChangeRecord>,
 }

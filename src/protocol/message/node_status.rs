@@ -47,10 +47,12 @@ pub struct NodeStatus {
     pub epoch: u64,
     /// A change of members or parameters in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
     pub change: Option<ChangeStatus>,
     /// The epoch proofs from epoch 0 to this one, encoded as on the wire, in hexadecimal digits.
     /// They prove the keys of the replicas. Absent in epoch 0.
     #[serde(rename = "links", default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
     pub epoch_proofs: Option<String>,
     /// Current view, or the view that the replica has asked for.
     pub view: u64,
@@ -76,6 +78,7 @@ pub struct NodeStatus {
     pub stable: u64,
     /// Certificate of the stable checkpoint, encoded as on the wire, in hexadecimal digits. Null
     /// before the first checkpoint.
+    #[doc(hidden)]
     pub stable_certificate: Option<String>,
     /// Whether the replica fetches a state from its peers.
     pub in_state_transfer: bool,
@@ -87,11 +90,14 @@ pub struct NodeStatus {
     /// The replica's state at the checkpoint that waits for a quorum. After a change of release,
     /// it may have signed another one. Absent if it has none, or does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
     pub uncertified_state: Option<StateStatus>,
     /// Absent unless replicas have signed so many different states that none can get a quorum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
     pub split: Option<SplitStatus>,
     #[serde(default)]
+    #[doc(hidden)]
     pub disk: DiskStatus,
     /// Current view-change timeout.
     pub view_change_timeout_ms: u64,
@@ -108,35 +114,44 @@ pub struct NodeStatus {
     pub next_deadline_ms: u64,
     /// The view-change timer. Absent if it does not run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
     pub view_change_timer: Option<TimerStatus>,
     /// Time since the replica's last step. The other times include it.
     #[serde(default)]
     pub age_ms: u64,
     /// The last view change that this replica asked for.
+    #[doc(hidden)]
     pub last_view_change: Option<ViewChangeStatus>,
     /// Evidence against replicas that no operator has dismissed, also of earlier epochs.
+    #[doc(hidden)]
     pub evidence: Vec<EvidenceSummary>,
     /// The other replicas, as seen by this one.
+    #[doc(hidden)]
     pub peers: Vec<PeerStatus>,
     /// Who has flooded this replica with TLS records or connections in the last minute. Absent if
     /// nobody has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
     pub floods: Vec<FloodStatus>,
     /// Whose requests have waited long at this backup in the last ten minutes, and under which
     /// primary. Absent if none have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
     pub waits: Vec<WaitStatus>,
     /// Number of items in memory, by kind.
+    #[doc(hidden)]
     pub memory: MemoryStatus,
     /// Numbers about the service's data, by name, and the number of waiting `watches`.
     #[serde(default)]
     pub service: BTreeMap<String, u64>,
     /// The clients. Absent at the admin address, which needs no key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
     pub clients: Option<ClientsStatus>,
     /// The names of the connected clients that would be refused after a switch of the protocol
     /// version. Absent at the admin address.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[doc(hidden)]
     pub outdated_clients: BTreeSet<String>,
 }
 
@@ -153,6 +168,7 @@ pub enum Role {
 /// Whether a replica may vote, or why not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum ReportedParticipation {
     /// The replica queries its peers before it votes.
     Starting,
@@ -170,6 +186,7 @@ pub enum ReportedParticipation {
 /// Whether a replica handles messages, or why not.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum RunState {
     /// The replica handles messages.
     Running,
@@ -196,6 +213,7 @@ pub struct DiskStatus {
 
 /// Why a replica cannot write to its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum DiskProblem {
     /// The disk has no free space.
     #[serde(rename = "disk full")]

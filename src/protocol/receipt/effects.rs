@@ -98,6 +98,7 @@ impl From<&RecordedChange> for ProvedChange {
 
 /// A page of a key's history that a quorum has signed.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct ProvedHistory {
     /// The key, and the page that was asked for.
     pub query: HistoryQuery,
@@ -127,6 +128,7 @@ pub(crate) struct KeyRead {
 
 /// A call that its program has accepted or refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct ProvedCall {
     /// The prefix of the program.
     pub prefix: Blob,
@@ -354,6 +356,7 @@ fn is_vote_on_refused_proposal(result: &[u8]) -> bool {
 
 /// Anyone can get a receipt for deleting a key that never existed. So a deletion counts only for the
 /// keys that its outcome shows to have existed. The outcome is `None` if the replicas dropped it.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn changes_by(action: &Action, outcome: Option<&KvOutcome>) -> Vec<KeyChange> {
     match (action, outcome) {
         (Action::Put(put), _) => {
@@ -368,6 +371,7 @@ fn changes_by(action: &Action, outcome: Option<&KvOutcome>) -> Vec<KeyChange> {
             previous.iter().map(|item| KeyChange::Delete { key: item.key.clone() }).collect()
         }
         (Action::Delete(_) | Action::Range(_) | Action::Nested(_), _) => Vec::new(),
+        _ => quorate_core::unknown_variant(),
     }
 }
 

@@ -16,19 +16,27 @@ pub enum VerifyError {
     Format(ReceiptFormatError),
     /// The file has another protocol version. It may be valid, so this is no verdict.
     #[error(transparent)]
-    Version(VersionError),
+    Version(#[doc(hidden)] VersionError),
     /// The file does not start like an evidence file.
     #[error("not an evidence file: save one with 'quorate evidence show ID --save FILE'")]
     NotEvidence,
     /// An evidence record cannot be decoded.
     #[error("the content is truncated or was modified ({0}): ask for another copy")]
-    Malformed(#[from] Malformed),
+    Malformed(
+        #[doc(hidden)]
+        #[from]
+        Malformed,
+    ),
     /// The receipt is invalid.
     #[error(transparent)]
-    Receipt(#[from] InvalidReceipt),
+    Receipt(
+        #[doc(hidden)]
+        #[from]
+        InvalidReceipt,
+    ),
     /// The evidence is invalid.
     #[error("the record is invalid ({0:?}): it belongs to another cluster or was modified")]
-    Evidence(Reject),
+    Evidence(#[doc(hidden)] Reject),
     /// The receipt names the cluster from which this one was restored.
     #[error(
         "the receipt names the old cluster, from which this one was restored: ask for a new \

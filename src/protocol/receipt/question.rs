@@ -90,6 +90,7 @@ impl ExpectedValue {
 /// The call that a receipt must prove. A field that is `None` may have any value, so the caller must
 /// read it from the verdict.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct ExpectedCall {
     /// The prefix of the program.
     pub prefix: Blob,
@@ -99,4 +100,11 @@ pub struct ExpectedCall {
     pub party: Option<Name>,
     pub input: Option<Blob>,
     pub output: Option<Blob>,
+}
+
+impl ExpectedCall {
+    /// Any call of the program of this prefix. Set the other fields to require more.
+    pub fn of(prefix: impl AsRef<[u8]>) -> ExpectedCall {
+        ExpectedCall { prefix: prefix.as_ref().into(), ..ExpectedCall::default() }
+    }
 }

@@ -16,6 +16,8 @@ pub struct Snapshot<'a> {
     check: &'a AccessCheck,
 }
 
+quorate_core::debug_as_name!(Snapshot '_);
+
 /// The keys that the service declared for a request, and the first access that failed.
 struct AccessCheck {
     declared: Rights,
@@ -104,6 +106,8 @@ pub struct Data<'a> {
     raw: raw::RawData<'a>,
     check: AccessCheck,
 }
+
+quorate_core::debug_as_name!(Data '_);
 
 impl<'a> Data<'a> {
     pub(crate) fn new(raw: &'a mut raw::RawData<'_>, declared: Vec<Touched>) -> Data<'a> {

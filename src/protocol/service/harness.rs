@@ -44,11 +44,17 @@ struct Execution {
 /// exceeds a cluster's default size limit, or if a client could not decode its result.
 pub struct Harness<S> {
     state: State,
-    history: Vec<Execution>,
+    executions: Vec<Execution>,
     /// The agreed time of each sequence number.
     times: Vec<Timestamp>,
     now: Timestamp,
     service: PhantomData<S>,
+}
+
+impl<S> std::fmt::Debug for Harness<S> {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Harness").field("now", &self.now).finish_non_exhaustive()
+    }
 }
 
 impl<S: Service> Harness<S> {
@@ -57,7 +63,7 @@ impl<S: Service> Harness<S> {
         let state = State::genesis(into_raw(service), RequestLimits::default(), []);
         Harness {
             state,
-            history: Vec::new(),
+            executions: Vec::new(),
             times: vec![Timestamp(0)],
             now: Timestamp(0),
             service: PhantomData,
@@ -138,7 +144,7 @@ impl<S: Service> Harness<S> {
     pub fn replay(&self) {
         #[expect(clippy::disallowed_methods, reason = "the host's clock must have moved on")]
         std::thread::sleep(Duration::from_secs(1));
-        for execution in &self.history {
+        for execution in &self.executions {
             execution.repeat();
         }
     }
@@ -152,7 +158,7 @@ impl<S: Service> Harness<S> {
         for _ in 0..REPETITIONS {
             execution.repeat();
         }
-        self.history.push(execution);
+        self.executions.push(execution);
         result
     }
 

@@ -34,7 +34,7 @@ pub struct Context {
 ///   Use checked arithmetic.
 /// - **Let accesses unwind.** A request that reads or writes too much is stopped by unwinding, and
 ///   fails with [`Denial::TooMuchWork`](crate::Denial::TooMuchWork). Do not catch panics, and do
-///   not access the data in a destructor.
+///   not access the data in a destructor. See [below](#why-accesses-unwind) for the reason.
 /// - **Keep results stable.** Results and errors are part of the replicated state, and old and new
 ///   code run side by side during an upgrade. Return enums, not messages. To change the behaviour,
 ///   store a version in the data, and let an operation raise it after all replicas are upgraded.
@@ -42,6 +42,15 @@ pub struct Context {
 /// - **Bound your data.** It is held in memory, and only your service can refuse to add more.
 /// - **Box large variants** in the lists of operations and queries. One byte of a request can
 ///   become one list element in memory.
+///
+/// # Why accesses unwind
+///
+/// The limit on work protects the other clients from your service, so it must not depend on your
+/// code. If each access returned a `Result`, a service that ignored one error, or read a range
+/// through an iterator adapter, would go on with missing data, and could keep every replica busy
+/// for ever. Unwinding stops it at the same access on all replicas, and its changes are rolled back.
+/// The price is that a replica cannot be built with `panic = "abort"`, which the compiler will tell
+/// you. This behaviour is part of the stable API.
 ///
 /// # Encoding
 ///

@@ -198,6 +198,7 @@ impl ReplicaResponses {
 
 /// How a result was read, and how recent it is.
 #[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
 pub enum ReadSource {
     /// Enough replicas gave the same answer: `Q` for the latest data, which is linearizable, or `W`
     /// for the data of a given revision.
@@ -214,17 +215,19 @@ pub enum ReadSource {
 
 /// Why a read failed. Replicas that disagree are no reason: such a read is ordered instead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReadFailure {
     /// Too few replicas answered before the deadline.
     #[error("too few replicas answered in time; check that the replicas are running and reachable")]
     TimedOut,
     /// The read had to be ordered, and the replicas refused the request.
     #[error("the replicas refused the read: {0}")]
-    Declined(Refusal),
+    Declined(#[doc(hidden)] Refusal),
 }
 
 /// Why a session does not accept a request now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum SubmitError {
     /// The bundle has no operations.
     #[error("the bundle is empty; submit at least one operation")]
@@ -256,6 +259,7 @@ pub enum SubmitError {
         "{waiting} operations are queued, and the limit is {limit}: number {oldest} has no outcome \
          yet; wait for it, or abandon it"
     )]
+    #[doc(hidden)]
     QueueFull {
         /// Operations in the queue.
         waiting: u64,

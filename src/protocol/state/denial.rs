@@ -9,6 +9,7 @@ use quorate_core::types::Span;
 /// A denial is stored as the operation's result, so its encoding is part of the checkpoint digest.
 /// Its message is not, and may differ between releases.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode, thiserror::Error)]
+#[non_exhaustive]
 pub enum Denial {
     /// The client does not exist, or was revoked.
     #[error("the cluster does not list this client: ask the operator to add its key")]

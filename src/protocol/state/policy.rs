@@ -28,6 +28,7 @@ const POLICIES: &[u8] = b"service/policy/";
 
 /// Who may change the keys with a prefix, besides having the right to write them.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+#[non_exhaustive]
 pub enum Policy {
     /// A key can be created, but never changed or deleted.
     WriteOnce,
@@ -65,6 +66,7 @@ impl Policy {
     }
 
     /// Whether these parties include enough of the named ones. True for a policy that names none.
+    #[doc(hidden)]
     pub fn is_met_by(&self, approvers: &[Name]) -> bool {
         let Policy::Consent { needed, parties } = self else { return true };
         parties.iter().filter(|party| approvers.contains(party)).count() >= usize::from(*needed)
@@ -72,6 +74,7 @@ impl Policy {
 
     /// Whether this policy may replace another on a prefix that has keys. Readers rely on each key
     /// having been written under its kind of policy.
+    #[doc(hidden)]
     pub fn may_take_over_from(&self, old: &Policy) -> bool {
         matches!(
             (self, old),
@@ -82,6 +85,7 @@ impl Policy {
 
     /// Whether administrators may delete or reassign its keys (PO-6). They cannot override a consent
     /// policy, and a program relies on having written all its keys.
+    #[doc(hidden)]
     pub fn allows_amendments(&self) -> bool {
         matches!(self, Policy::Owned | Policy::WriteOnce)
     }

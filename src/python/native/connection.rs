@@ -9,9 +9,9 @@ use crate::reactor::{Bound, Reactor};
 use crate::stream::{Source, Stream, name_item};
 use pyo3::prelude::*;
 use quorate_client::internal::{Writers, await_late_answers, current_epoch};
-use quorate_client::verify::{ClientId, ReplicaId};
 use quorate_client::{ClientBuilder, Error, KeyValueClient, Receipted};
 use quorate_core::sync::Mutex;
+use quorate_core::types::{ClientId, ReplicaId};
 use quorate_kv::KvOperation;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -117,7 +117,7 @@ impl Connection {
         let failure = if is_read { Failure::of_read } else { Failure::of_write };
         self.call(|shared| async move {
             let (result, receipt) = if wants_receipt {
-                let Receipted { result, receipt } =
+                let Receipted { result, receipt, .. } =
                     shared.client.execute_with_receipt(operation).await.map_err(failure)?;
                 (result, receipt.ok().map(|receipt| receipt.to_bytes()))
             } else {

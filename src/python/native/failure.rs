@@ -72,8 +72,8 @@ impl Failure {
                 return refused("request too large");
             }
             Error::InvalidRequest(_) | Error::NotSent { .. } => Kind::NotSent,
-            Error::NoQuorum { .. } | Error::ReadFailure(_) => Kind::Unavailable,
-            Error::Unknown { .. } | Error::Unreadable | Error::Closed => Kind::OutcomeUnknown,
+            _ if error.may_have_taken_effect() => Kind::OutcomeUnknown,
+            _ => Kind::Unavailable,
         };
         Failure::new(kind, error)
     }

@@ -2,10 +2,10 @@
 
 use pyo3::prelude::*;
 use quorate_client::internal::Writers;
-use quorate_client::verify::ClientId;
 use quorate_client::{
     ChangeRequest, Edit, Event, HistoryLine, Item, KvOutcome, LeaseId, RequestStatus,
 };
+use quorate_core::types::ClientId;
 
 #[derive(Clone, IntoPyObject)]
 pub(crate) struct PlainItem {
@@ -57,12 +57,14 @@ pub(crate) enum PlainLine {
 }
 
 impl From<&HistoryLine> for PlainLine {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn from(line: &HistoryLine) -> PlainLine {
         let change = match line {
             HistoryLine::Change(change) => change,
             HistoryLine::Gap { first, last } => {
                 return PlainLine::Gap { first_revision: *first, last_revision: *last };
             }
+            _ => quorate_core::unknown_variant(),
         };
         let author = change.author.as_ref();
         let value = change.value.as_ref();

@@ -48,6 +48,8 @@ pub struct ClientBuilder {
     cluster_file: Option<FileFollower>,
 }
 
+quorate_core::debug_as_name!(ClientBuilder);
+
 impl ClientBuilder {
     /// Loads a `client-N.toml`, and the cluster file and the private keys that it names.
     pub fn from_file(path: impl AsRef<Path>) -> Result<ClientBuilder, ConfigError> {

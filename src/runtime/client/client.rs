@@ -49,6 +49,8 @@ pub struct Client {
     pub(super) cluster_path: Option<Arc<Path>>,
 }
 
+quorate_core::debug_as_name!(Client);
+
 impl Client {
     /// Closes the client and all its clones. Requests in progress fail with [`Error::Closed`].
     pub async fn close(self) {

@@ -9,6 +9,7 @@ use quorate_kv::{
 
 /// A change request with its edits.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Requested {
     /// Its status, and who has consented.
     pub request: ChangeRequest,
@@ -18,6 +19,7 @@ pub struct Requested {
 
 /// The value that an edit replaces.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Replaced {
     /// The key does not exist.
     Nothing,

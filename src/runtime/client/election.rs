@@ -22,6 +22,8 @@ pub struct Election {
     name: Vec<u8>,
 }
 
+quorate_core::debug_as_name!(Election);
+
 impl KeyValueClient {
     /// The election with this name.
     pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
@@ -78,6 +80,8 @@ pub struct Leaders {
     /// The token that was returned last; 0 for no leader.
     last: Option<u64>,
 }
+
+quorate_core::debug_as_name!(Leaders);
 
 impl Leaders {
     /// Waits for the next leader; `None` means that no client leads.

@@ -5,7 +5,7 @@ use quorate_kv::KvRefusal;
 use quorate_net::endpoint::BadEndpoint;
 use quorate_net::{DisconnectCause, Disconnection};
 use quorate_session::{ReadFailure, SubmitError};
-use quorate_state::Refusal;
+use quorate_state::{Denial, Refusal};
 use std::fmt;
 
 /// The replicas without a connection, how messages refer to them, and why.
@@ -57,8 +57,10 @@ impl fmt::Display for DisconnectedReplicas {
 
 /// Why a request or read failed, or why its outcome is unknown.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
-    /// The service refused the operation. It had no effect.
+    /// The service refused the operation. It had no effect, except after
+    /// [`Denial::ResultTooLarge`].
     #[error("the service refused the operation: {0}")]
     Service(KvRefusal),
     /// The operation may have been executed, or may still be. Do not treat this as a failure.
@@ -70,6 +72,7 @@ pub enum Error {
     )]
     Unknown {
         /// Why `W` or more replicas last refused it; `None` if only the timeout passed.
+        #[doc(hidden)]
         declined: Option<Refusal>,
         /// The replicas without a connection.
         missing: DisconnectedReplicas,
@@ -110,6 +113,24 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the operation may have been executed, or may still be. If not, it is safe to send it
+    /// again.
+    ///
+    /// Use this method in the wildcard arm of a `match`, because later releases may add variants.
+    pub fn may_have_taken_effect(&self) -> bool {
+        match self {
+            // The operation was executed, and only its result was dropped.
+            Error::Service(KvRefusal::Denied(Denial::ResultTooLarge { .. })) => true,
+            Error::Unknown { .. } | Error::Unreadable | Error::Closed => true,
+            Error::Service(_)
+            | Error::NotSent { .. }
+            | Error::NoQuorum { .. }
+            | Error::NotAuthorised(_)
+            | Error::ReadFailure(_)
+            | Error::InvalidRequest(_) => false,
+        }
+    }
+
     /// Whether too few replicas have served the request in time, or its session expired. Repeat it
     /// if that is harmless.
     pub fn is_outage(&self) -> bool {
@@ -148,7 +169,11 @@ fn why_unknown(declined: Option<Refusal>, missing: &DisconnectedReplicas) -> Str
 pub enum ConnectError {
     /// The TLS key is invalid, or the operating system provides no random numbers.
     #[error(transparent)]
-    Endpoint(#[from] BadEndpoint),
+    Endpoint(
+        #[doc(hidden)]
+        #[from]
+        BadEndpoint,
+    ),
 }
 
 #[cfg(test)]
@@ -174,6 +199,22 @@ mod tests {
             })
                 .into(),
         )
+    }
+
+    #[test]
+    fn refusal_has_no_effect_unless_only_its_result_was_dropped() {
+        let dropped = Denial::ResultTooLarge { bytes: 2, limit: 1 };
+        assert!(Error::Service(KvRefusal::Denied(dropped)).may_have_taken_effect());
+        assert!(!Error::Service(KvRefusal::Compacted).may_have_taken_effect());
+    }
+
+    #[test]
+    fn timeout_may_have_an_effect_only_for_a_write_that_was_sent() {
+        let missing = DisconnectedReplicas::default;
+        let unknown = Error::Unknown { declined: None, missing: missing() };
+        assert!(unknown.may_have_taken_effect());
+        assert!(!unknown.of_read().may_have_taken_effect());
+        assert!(!Error::NotSent { missing: missing() }.may_have_taken_effect());
     }
 
     #[test]

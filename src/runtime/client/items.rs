@@ -42,6 +42,8 @@ pub struct Items {
     open: Option<Pin<Box<dyn Future<Output = Part> + Send>>>,
 }
 
+quorate_core::debug_as_name!(Items);
+
 impl Items {
     pub(super) fn new(client: KeyValueClient, keys: KeyRange) -> Items {
         Items { client, rest: Some(keys), revision: 0, items: VecDeque::new(), open: None }

@@ -29,6 +29,7 @@ const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
 pub enum ReadMode {
     /// Returns the latest value, as `Q` replicas report it (RD-2). The usual choice. A read at a
     /// given revision needs only `f + 1` (RD-9).
@@ -48,6 +49,7 @@ pub enum ReadMode {
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Written {
     /// The revision of the store after the operation.
     pub revision: u64,
@@ -84,6 +86,7 @@ pub enum CasResult {
 ///
 /// [`Txn`] has an example.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct TxnResult {
     /// Whether all comparisons were successful.
     pub has_matched: bool,
@@ -115,6 +118,7 @@ impl TxnResult {
 /// # Ok(()) }
 /// ```
 #[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
 pub struct ReadResult<T> {
     /// The data.
     pub found: T,
@@ -137,6 +141,7 @@ pub struct ReadResult<T> {
 /// # Ok(()) }
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct ListResult {
     /// The keys and their values.
     pub items: Vec<Item>,
@@ -150,6 +155,7 @@ pub struct ListResult {
 ///
 /// [`Txn::commit_with_receipt`] has an example.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Receipted<T> {
     /// The result, or the store's refusal. A refusal has a receipt, too.
     pub result: Result<T, Error>,
@@ -175,6 +181,8 @@ pub struct Receipted<T> {
 pub struct KeyValueClient {
     client: Client,
 }
+
+quorate_core::debug_as_name!(KeyValueClient);
 
 impl KeyValueClient {
     /// Wraps a connected client.
@@ -557,6 +565,8 @@ pub struct Txn<'a> {
     client: &'a KeyValueClient,
     block: Block,
 }
+
+quorate_core::debug_as_name!(Txn '_);
 
 impl Txn<'_> {
     /// Adds a comparison. All of them must be successful.

@@ -42,6 +42,8 @@ pub struct Lease {
     is_revoked: bool,
 }
 
+quorate_core::debug_as_name!(Lease);
+
 /// Maximum time until this process notices that the machine has slept. Timers stand still
 /// meanwhile.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
@@ -178,6 +180,8 @@ pub struct Lock {
     key: Vec<u8>,
     token: u64,
 }
+
+quorate_core::debug_as_name!(Lock);
 
 impl KeyValueClient {
     /// Repeats an operation until a quorum answers. The repetition must be harmless.

@@ -42,10 +42,18 @@
 //! `ledger` adds `Ledger` and `ClientBuilder::service`. A ledger executes each batch again, so this
 //! compiles the store and a WebAssembly interpreter. Calls of programs and receipts do not need it.
 //!
+//! # Stability
+//!
+//! Every type that is documented here follows semantic versioning, even if another of Quorate's
+//! crates defines it. Hidden fields, variants and methods do not. Most enums and results are
+//! `non_exhaustive`, so that the store can get new operations. The other structs, such as [`Put`]
+//! and [`Item`], are part of a frozen wire format, and will never get another field.
+//!
 //! # Unknown outcomes
 //!
-//! [`Error::Unknown`] means that an operation may have been executed, or may still be. No later
-//! answer comes. To find out, send an *ordered* read on the same client ([`ReadMode::Ordered`],
+//! Before you repeat a write that has failed, ask [`Error::may_have_taken_effect`]. The usual case
+//! is [`Error::Unknown`], which means that the operation may have been executed, or may still be.
+//! No later answer comes. To find out, send an *ordered* read on the same client ([`ReadMode::Ordered`],
 //! [`TypedClient::query_ordered`]): if the operation was not executed before that read, it never
 //! will be. No earlier request of this client may still be in progress, because a client never
 //! acknowledges past one. A quorum read does not settle it: the operation may be executed
@@ -101,8 +109,9 @@ pub use lease::{Lease, Lock};
 pub use ledger::{Ledger, LedgerError, LedgerEvent};
 pub use program::{Called, Callee};
 pub use quorate_config::ConfigError;
-pub use quorate_core::types::{Digest, Seq, Timestamp};
-pub use quorate_core::wire::Blob;
+pub use quorate_core::name::Name;
+pub use quorate_core::types::{ClientId, Digest, Seq, Span, Timestamp};
+pub use quorate_core::wire::{Blob, List};
 pub use quorate_kv::{
     Action, CallFailure, ChangeAuthor, ChangeCause, ChangeRequest, Compare, Consent, Content,
     Delete, Edit, Event, Field, Filter, HistoryLine, HistoryPage, HistoryQuery, Item, KvOutcome,
@@ -110,10 +119,10 @@ pub use quorate_kv::{
     Relation, RequestStatus, Sort, Target,
 };
 #[cfg(feature = "ledger")]
-pub use quorate_ledger::{ExecutedOperation, FileError, ReplayError};
-pub use quorate_receipt::Receipt;
-pub use quorate_session::{Done, ReadFailure, ReadSource, ReceiptFailure, SubmitError};
-pub use quorate_state::{Denial, KeyRange, KeyWrite, Policy, Protection, Refusal, StepCause};
+pub use quorate_ledger::ExecutedOperation;
+pub use quorate_receipt::{Receipt, ReceiptFormatError};
+pub use quorate_session::{ReadFailure, ReadSource, ReceiptFailure, SubmitError};
+pub use quorate_state::{Denial, KeyRange, KeyWrite, Owner, Policy, Protection, StepCause};
 pub use request_watch::RequestWatch;
 pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
@@ -135,4 +144,6 @@ pub mod internal {
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader, is_refused};
     pub use crate::writers::Writers;
     pub use quorate_message::ActiveEpoch;
+    pub use quorate_session::Done;
+    pub use quorate_state::Refusal;
 }

@@ -32,6 +32,7 @@ impl<Prefix: AsRef<[u8]>> From<Prefix> for Callee {
 
 /// A call that its program has accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Called {
     /// What the program has replied.
     pub output: Blob,

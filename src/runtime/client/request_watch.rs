@@ -29,6 +29,8 @@ pub struct RequestWatch {
     known: BTreeSet<u64>,
 }
 
+quorate_core::debug_as_name!(RequestWatch);
+
 impl KeyValueClient {
     /// Watches for the change requests that wait for this client's party, beginning with those that
     /// wait already.

@@ -52,6 +52,17 @@ pub enum CallError {
     Client(#[from] Error),
 }
 
+impl CallError {
+    /// Like [`Error::may_have_taken_effect`].
+    pub fn may_have_taken_effect(&self) -> bool {
+        match self {
+            CallError::Service(_) => false,
+            CallError::ResultTooLarge { .. } => true,
+            CallError::Client(error) => error.may_have_taken_effect(),
+        }
+    }
+}
+
 impl<S: Service> TypedClient<S> {
     /// Wraps a client of a cluster that runs this service.
     pub fn new(client: Client) -> TypedClient<S> {
@@ -79,6 +90,12 @@ impl<S: Service> TypedClient<S> {
     /// Queries the latest data, ordered like an operation (RD-1).
     pub async fn query_ordered(&self, query: &S::Query) -> Result<S::Response, CallError> {
         decode(&self.client.read_ordered(encode_query::<S>(query)?).await?.result)
+    }
+}
+
+impl<S> std::fmt::Debug for TypedClient<S> {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("TypedClient").finish_non_exhaustive()
     }
 }
 

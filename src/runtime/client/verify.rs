@@ -29,9 +29,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-pub use quorate_core::crypto::{ClusterId, ClusterIdError, PublicKey};
-pub use quorate_core::name::Name;
-pub use quorate_core::types::{ClientId, Epoch, ReplicaId};
+pub use quorate_core::crypto::{ClusterId, ClusterIdError};
+pub use quorate_core::types::Epoch;
 pub use quorate_receipt::{
     ExpectedCall, ExpectedValue, NoTxnError, NotProvenError, ProvedCall, ProvedChange,
     ProvedHistory, ProvedOperation, ProvedTxn, Question, Verdict, VerifyError,
@@ -39,6 +38,8 @@ pub use quorate_receipt::{
 
 /// Verifies the receipts of one cluster. It needs no key, connection or async runtime.
 pub struct ReceiptVerifier(TrustedCluster<Ed25519>);
+
+quorate_core::debug_as_name!(ReceiptVerifier);
 
 impl ReceiptVerifier {
     /// Loads a `cluster.toml`, and requires that it describes this cluster.

@@ -59,6 +59,8 @@ pub struct Watch {
     has_failed: bool,
 }
 
+quorate_core::debug_as_name!(Watch);
+
 impl Watch {
     pub(super) fn new(client: KeyValueClient, keys: KeyRange, after: u64) -> Watch {
         let previous = vec![KeyRange::all()].into();

@@ -95,6 +95,7 @@ pub enum ConfigError {
         /// Path of the file.
         path: PathBuf,
         /// The version, and what to do.
+        #[doc(hidden)]
         error: VersionError,
     },
     /// A cluster file does not have the id that the user expects.
@@ -126,6 +127,7 @@ pub enum ConfigError {
         /// Path of the file.
         path: PathBuf,
         /// The mistake.
+        #[doc(hidden)]
         error: BadDirectory,
     },
     /// A service's own copy of the cluster file cannot be brought up to date.
@@ -137,11 +139,16 @@ pub enum ConfigError {
         /// Path of the copy.
         path: PathBuf,
         /// The cause.
+        #[doc(hidden)]
         error: InstallError,
     },
     /// A private key cannot be loaded.
     #[error(transparent)]
-    Key(#[from] KeyError),
+    Key(
+        #[doc(hidden)]
+        #[from]
+        KeyError,
+    ),
 }
 
 /// Maximum size of a configuration file, in bytes. 100,000 clients need less.

@@ -29,6 +29,8 @@ pub struct NodeBuilder {
     pub(crate) clock_ahead: Duration,
 }
 
+quorate_core::debug_as_name!(NodeBuilder);
+
 impl NodeBuilder {
     /// Loads a replica's configuration file and its keys. Blocks while it resolves the listen
     /// address.

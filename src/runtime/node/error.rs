@@ -10,22 +10,31 @@ use std::net::SocketAddr;
 
 /// Why a node cannot start or has stopped.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum NodeError {
     /// The storage failed, or is damaged.
     #[error(transparent)]
-    Storage(#[from] StorageError),
+    Storage(
+        #[doc(hidden)]
+        #[from]
+        StorageError,
+    ),
     /// The disk is full or read-only at the start.
     #[error("{0}, then start the node again")]
-    DiskFullAtStart(StorageError),
+    DiskFullAtStart(#[doc(hidden)] StorageError),
     /// The disk was full or read-only when the node was told to stop.
     #[error(
         "stopped while the log could not be written; no sent message depends on the lost records: \
          {0}, then start the node again"
     )]
-    DiskFullAtStop(StorageError),
+    DiskFullAtStop(#[doc(hidden)] StorageError),
     /// The replica cannot start with the data on its disk.
     #[error(transparent)]
-    Start(#[from] StartError),
+    Start(
+        #[doc(hidden)]
+        #[from]
+        StartError,
+    ),
     /// The files with evidence or a divergence cannot be read.
     #[error("cannot read the evidence in {0} ({1}): check the disk and the permissions")]
     Incidents(std::path::PathBuf, std::io::Error),
@@ -34,7 +43,11 @@ pub enum NodeError {
     Base(#[from] quorate_config::ConfigError),
     /// The TLS key is unusable.
     #[error(transparent)]
-    Endpoint(#[from] net::endpoint::BadEndpoint),
+    Endpoint(
+        #[doc(hidden)]
+        #[from]
+        net::endpoint::BadEndpoint,
+    ),
     /// The node cannot listen on an address.
     #[error(
         "cannot listen on {address} ({error}): this replica already runs, another process uses the \
@@ -98,7 +111,7 @@ pub enum NodeError {
     },
     /// The replica is no member any more, and the others do not need it.
     #[error("this replica was removed, and epoch {0} has begun without it: delete its data")]
-    Removed(Epoch),
+    Removed(#[doc(hidden)] Epoch),
     /// The epoch needs a newer binary.
     #[error(
         "the cluster uses protocol version {0}, but this binary supports only {supported:?}: install the \

@@ -31,6 +31,8 @@ pub struct Node {
     pub(crate) closed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
+quorate_core::debug_as_name!(Node);
+
 impl Node {
     /// Listen address for replicas and clients.
     pub fn address(&self) -> SocketAddr {

@@ -69,6 +69,7 @@ pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn kind(error: &Error) -> &'static str {
     match error {
         Error::Service(_) => "refused",
@@ -80,6 +81,7 @@ fn kind(error: &Error) -> &'static str {
         Error::InvalidRequest(_) => "invalid_request",
         Error::Unreadable => "not_verified",
         Error::Closed => "client_closed",
+        _ => quorate_core::unknown_variant(),
     }
 }
 

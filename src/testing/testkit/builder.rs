@@ -36,6 +36,8 @@ pub struct ClusterBuilder {
     allows_idle: bool,
 }
 
+quorate_core::debug_as_name!(ClusterBuilder);
+
 impl ClusterBuilder {
     pub(crate) fn new() -> ClusterBuilder {
         ClusterBuilder {
@@ -89,6 +91,7 @@ impl ClusterBuilder {
     }
 
     /// Sets all parameters of the cluster, except those that [`ClusterBuilder::set`] names.
+    #[doc(hidden)]
     pub fn parameters(mut self, parameters: Parameters) -> ClusterBuilder {
         self.options.parameters = parameters;
         self

@@ -266,6 +266,7 @@ fn describe_reply(message: &ToClient) -> String {
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn describe_result(result: &[u8]) -> String {
     let shortened = |bytes: &[u8]| -> String {
         let text = String::from_utf8_lossy(bytes);
@@ -307,6 +308,7 @@ fn describe_result(result: &[u8]) -> String {
             | KvOutcome::Lease { .. }
             | KvOutcome::Leases(_)
             | KvOutcome::Events { .. } => "done".to_owned(),
+            _ => quorate_core::unknown_variant(),
         },
     }
 }

@@ -42,6 +42,8 @@ pub struct Cluster {
     pub(crate) _directory: TempDir,
 }
 
+quorate_core::debug_as_name!(Cluster);
+
 /// What makes a replica byzantine, through all its starts.
 #[derive(Clone)]
 pub(crate) struct Attacker {

@@ -18,7 +18,11 @@ pub enum ClusterError {
     Verdict(Vec<Finding>),
     /// There is no byzantine behaviour of this name.
     #[error(transparent)]
-    Behaviour(#[from] UnknownBehaviour),
+    Behaviour(
+        #[doc(hidden)]
+        #[from]
+        UnknownBehaviour,
+    ),
     /// There is no replica or client of this number.
     #[error("{kind} {id} does not exist: the cluster has {count}, numbered from 0")]
     Unknown {
@@ -54,7 +58,11 @@ pub enum ClusterError {
     Policy(Box<dyn std::error::Error + Send + Sync>),
     /// The files cannot be written.
     #[error(transparent)]
-    Init(#[from] InitError),
+    Init(
+        #[doc(hidden)]
+        #[from]
+        InitError,
+    ),
     /// A file is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),

@@ -22,7 +22,7 @@
 //! | to | use |
 //! | --- | --- |
 //! | make a replica misbehave | [`ClusterBuilder::byzantine`] |
-//! | write an attack of your own | [`Behaviour`], [`ClusterBuilder::behaviour`] |
+//! | write an attack of your own | [`unstable::Behaviour`], [`ClusterBuilder::behaviour`] |
 //! | stop and restart replicas | [`Cluster::stop`], [`Cluster::start`] |
 //! | delay and partition | [`Network`] |
 //! | change parameters and timeouts | [`ClusterBuilder::set`] |
@@ -31,8 +31,7 @@
 //! | run a service of your own | [`ClusterBuilder::service`] |
 //! | look inside | [`Cluster::status`], [`Cluster::wait_for`], [`Cluster::deviations`] |
 //!
-//! The guide `docs/guides/malicious-replica.md` leads through these. The protocol's messages are
-//! re-exported for behaviours, and change with the protocol.
+//! The guide `docs/guides/malicious-replica.md` leads through these.
 
 #![warn(missing_docs, unreachable_pub)]
 
@@ -55,18 +54,25 @@ pub use builder::ClusterBuilder;
 pub use cluster::Cluster;
 pub use error::ClusterError;
 pub use network::{Links, Network, Site};
-pub use quorate_byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
+pub use quorate_client::Policy;
+pub use quorate_node::NodeStatus;
 pub use verdict::Finding;
-#[doc(no_inline)]
-pub use {
-    quorate_client::Policy,
-    quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, View},
-    quorate_message::{
-        Checkpoint, Commit, NewView, Parameters, PeerMessage, PrePrepare, Prepare, Reply,
-        ReplyOutcome, Signed, ToClient, ViewChange,
-    },
-    quorate_node::NodeStatus,
-};
+
+/// What you need to write an attack of your own.
+///
+/// An attack works on the protocol's messages, so unlike the rest of this crate, this module may
+/// change in any release. If you use it, require an exact version of the crate.
+pub mod unstable {
+    pub use quorate_byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
+    #[doc(no_inline)]
+    pub use {
+        quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, View},
+        quorate_message::{
+            Checkpoint, Commit, NewView, PeerMessage, PrePrepare, Prepare, Reply, ReplyOutcome,
+            Signed, ToClient, ViewChange,
+        },
+    };
+}
 
 /// For Quorate's own binary and tests. Not part of the public API.
 #[doc(hidden)]

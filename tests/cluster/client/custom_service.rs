@@ -6,8 +6,9 @@
 //! not know yet that its lease has expired.
 
 use quorate_client::TypedClient;
+use quorate_message::Parameters;
 use quorate_service::{Context, Data, KeyRange, Service, ServiceError, Snapshot};
-use quorate_testkit::{Cluster, Parameters};
+use quorate_testkit::Cluster;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Many processes with the keys of one client.
 
 use crate::support::{Cluster, TEST_TIMEOUT, expect_exit, quorate, start_processes, until, within};
-use quorate_client::{Error, Refusal};
+use quorate_client::Error;
+use quorate_client::internal::Refusal;
 use quorate_core::types::Span;
 use quorate_kv::{LeaseId, LeaseOperation};
 use quorate_message::Parameters;

@@ -32,7 +32,7 @@ async fn checkpoint_becomes_stable_beside_a_liar() -> TestResult {
     Ok(cluster.shutdown().await?)
 }
 
-use quorate_testkit::{Behaviour, Outbound, PeerMessage, ReplicaId};
+use quorate_testkit::unstable::{Behaviour, Outbound, PeerMessage, ReplicaId};
 
 struct Ignore {
     victim: ReplicaId,
@@ -58,7 +58,7 @@ async fn ignored_replica_learns_from_the_others() -> TestResult {
     Ok(cluster.shutdown().await?)
 }
 
-use quorate_testkit::{Commit, Digest};
+use quorate_testkit::unstable::{Commit, Digest};
 
 struct CommitTwice;
 
@@ -87,8 +87,8 @@ async fn conflicting_commits_prove_their_signer_faulty() -> TestResult {
     Ok(cluster.shutdown().await?)
 }
 
-use quorate_testkit::{ByzantineReplica, ClientId, Instant, OutboundReply};
-use quorate_testkit::{ReplyOutcome, Span, ToClient};
+use quorate_testkit::unstable::{ByzantineReplica, ClientId, Instant, OutboundReply};
+use quorate_testkit::unstable::{ReplyOutcome, Span, ToClient};
 use std::collections::VecDeque;
 
 #[derive(Default)]

@@ -155,6 +155,7 @@ impl Follow {
                     gaps.push(Gap { after, seq });
                     bar.suspend(|| report_gap(after, seq, ledger.lacks_base()));
                 }
+                Ok(Some(_)) => {}
                 Err(error) if error.is_outage() && !self.once => {
                     if !std::mem::replace(&mut is_down, true) {
                         bar.suspend(|| note!("quorate: warning: {error}; retrying"));

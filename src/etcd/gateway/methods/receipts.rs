@@ -9,8 +9,8 @@ use http::{Request, Response};
 use quorate_admin::governance::policies::ListedPolicy;
 use quorate_admin::governance::{QueryError, policies};
 use quorate_client::internal::{KnownEpochs, current_epoch, learn_current_epoch};
-use quorate_client::verify::{ClientId, ClusterId, Name, ReceiptVerifier, VerifyError};
-use quorate_client::{Client, Error, Receipted, Written};
+use quorate_client::verify::{ClusterId, ReceiptVerifier, VerifyError};
+use quorate_client::{Client, ClientId, Error, Name, Receipt, ReceiptFailure};
 use quorate_kv::{Action, KvOperation, KvOutcome, Range};
 use quorate_receipt::QuestionOptions;
 use serde::{Deserialize, Deserializer};
@@ -200,11 +200,13 @@ pub(super) async fn with_receipt(
         }
     };
     let receipted = errors::patiently(attempt).await.map_err(|error| errors::of(&error))?;
-    Ok(reply(receipted, respond))
+    let result = receipted.result.map(|(written, outcome)| (written.revision, outcome));
+    Ok(reply(result, receipted.receipt, respond))
 }
 
 fn reply(
-    Receipted { result, receipt }: Receipted<(Written, KvOutcome)>,
+    result: Result<(u64, KvOutcome), Error>,
+    receipt: Result<Receipt, ReceiptFailure>,
     respond: impl FnOnce((u64, KvOutcome)) -> Result<Value, Status>,
 ) -> Reply {
     let receipt = match receipt {
@@ -218,10 +220,7 @@ fn reply(
         Err(why) => ("receipt_error", json!(why.to_string())),
     };
     let result = result.map_err(|error| errors::of(&error));
-    Reply {
-        result: result.and_then(|(at, outcome)| respond((at.revision, outcome))),
-        receipt: Some(receipt),
-    }
+    Reply { result: result.and_then(respond), receipt: Some(receipt) }
 }
 
 /// The object of `quorate receipt verify -o json`, with the current epoch. Fails whenever that
@@ -300,15 +299,12 @@ async fn list_policies(gateway: &Gateway) -> Result<Value, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_client::{ReceiptFailure, Seq};
 
     #[test]
     fn write_whose_receipt_fails_is_reported_as_a_success() {
-        let result = Ok((Written { revision: 7, seq: Seq(3) }, KvOutcome::Put { previous: None }));
+        let result = Ok((7, KvOutcome::Put { previous: None }));
         let receipt = Err(ReceiptFailure::TimedOut { signed: 2, needed: 3 });
-        let reply = reply(Receipted { result, receipt }, |(revision, _)| {
-            Ok(json!({ "revision": revision }))
-        });
+        let reply = reply(result, receipt, |(revision, _)| Ok(json!({ "revision": revision })));
         let (field, text) = reply.receipt.clone().expect("a field");
         assert!(
             field == "receipt_error" && text.to_string().contains("the operation succeeded"),

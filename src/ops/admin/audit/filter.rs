@@ -4,7 +4,7 @@ use super::AuditError;
 use quorate_core::types::{Seq, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_ledger::ExecutedOperation;
-use quorate_state::{KeyRange, State, StepCause};
+use quorate_state::{KeyRange, State};
 
 /// An operation must match all conditions that are given.
 pub struct OperationFilter {
@@ -24,9 +24,7 @@ impl OperationFilter {
     /// Whether an operation matches the conditions other than the keys. It has changed the clients
     /// `subjects`.
     pub(super) fn matches(&self, operation: &ExecutedOperation, subjects: &[Blob]) -> bool {
-        let (StepCause::Request { name, .. } | StepCause::Expiry { owner_name: name, .. }) =
-            &operation.cause;
-        let mut names = subjects.iter().chain([name]);
+        let mut names = subjects.iter().chain([operation.cause.client_name()]);
         self.client.as_ref().is_none_or(|client| names.any(|name| client.as_bytes() == &**name))
             && (!self.changes || operation.change.is_some())
             && self.includes(operation.seq, Some(operation.time))

@@ -37,12 +37,14 @@ pub struct ListedPolicy {
 }
 
 impl ListedPolicy {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn new(Protection { prefix, policy, since }: &Protection) -> ListedPolicy {
         let (kind, needed) = match policy {
             Policy::WriteOnce => ("write-once", None),
             Policy::Owned => ("owned", None),
             Policy::Consent { needed, .. } => ("consent", Some(*needed)),
             Policy::Program { .. } => ("program", None),
+            _ => quorate_core::unknown_variant(),
         };
         ListedPolicy {
             prefix: str::from_utf8(prefix).ok().map(str::to_owned),

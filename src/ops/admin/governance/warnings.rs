@@ -93,6 +93,7 @@ fn of_parameters(from: &Parameters, to: &Parameters) -> Vec<String> {
 /// that a party's own client gets together with a consent policy that names it, or with a new program.
 /// The client cannot write those keys as it likes. A program names no parties, so a right that comes
 /// with an upgrade admits a new caller, and counts.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn new_power(client: &Name, from: &Rights, to: &Rights, proposal: &ChangeProposal) -> Rights {
     // Whether such a client can fill the store also depends on its quota, which may be all that
     // changes.
@@ -103,6 +104,7 @@ fn new_power(client: &Name, from: &Rights, to: &Rights, proposal: &ChangeProposa
         Policy::Consent { parties, .. } => parties.contains(client),
         Policy::Program { .. } => is_new && proposal.admins.names.contains(client),
         Policy::WriteOnce | Policy::Owned => false,
+        _ => quorate_core::unknown_variant(),
     };
     let is_restrained = |right: &Right| {
         proposal.changes.iter().any(|change| {
@@ -191,11 +193,13 @@ fn of_policy(prefix: &Blob, from: &Policy, to: Option<&Policy>) -> Option<String
     })
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn requirement(policy: &Policy) -> String {
     match policy {
         Policy::WriteOnce => "rule that keys are write-once".into(),
         Policy::Owned => "owner of a key".into(),
         Policy::Consent { .. } | Policy::Program { .. } => describe::policy(policy),
+        _ => quorate_core::unknown_variant(),
     }
 }
 

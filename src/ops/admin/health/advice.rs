@@ -224,9 +224,6 @@ fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {
             "has lost data, runs on an old copy of its data, or runs twice: make sure that no other \
              process uses its keys, empty its data directory, and start it with --recover"
         }
-        NotVoting(ReportedParticipation::Voting | ReportedParticipation::Unknown) => {
-            "reports an unknown state: check its version and its log"
-        }
         NotReady::Diverged => {
             "has a state that differs from the certified one, and fetches the correct state: check its log"
         }
@@ -239,6 +236,9 @@ fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {
         }
         NotReady::NoProgress(_) => {
             "executes nothing although the others do: check its log and connections"
+        }
+        NotVoting(_) | CannotWriteLog(_) | CannotWriteCheckpoints(_) => {
+            "reports an unknown state: check its version and its log"
         }
     }
 }

@@ -23,7 +23,8 @@ impl Listing {
         if range.revision == 0 && mode == ReadMode::Quorum {
             range.revision = client.revision().await?;
         }
-        let ReadResult { found: mut page, how: source } = client.range(range.clone(), mode).await?;
+        let ReadResult { found: mut page, how: source, .. } =
+            client.range(range.clone(), mode).await?;
         let mut items = Vec::new();
         loop {
             range.limit =

@@ -80,11 +80,13 @@ impl ListedRequest {
 }
 
 /// Whose consent is missing: `bolt, cora` if both must consent, or `1 of bolt, cora`.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub fn describe_awaited(request: &ChangeRequest) -> String {
     let awaited = request.awaited();
     let needed = match &request.protection.policy {
         Policy::Consent { needed, .. } => usize::from(*needed),
         Policy::WriteOnce | Policy::Owned | Policy::Program { .. } => 0,
+        _ => quorate_core::unknown_variant(),
     };
     let missing = needed.saturating_sub(request.approvers().len());
     if (1..awaited.len()).contains(&missing) {
@@ -123,11 +125,13 @@ impl RequestReport {
     }
 
     /// For each edit, a title and the lines of its diff.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn diffs(&self) -> impl Iterator<Item = (String, Vec<DiffLine>)> {
         self.edits.iter().map(|(edit, replaced)| {
             let old = match replaced {
                 Replaced::Value(old) => &old[..],
                 Replaced::Nothing | Replaced::Compacted => &[],
+                _ => quorate_core::unknown_variant(),
             };
             let new = edit.value.as_deref().unwrap_or_default();
             let title = format!("{} {}", verb(edit, replaced), quote(&edit.key));
@@ -157,12 +161,14 @@ impl RequestReport {
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn verb(edit: &Edit, replaced: &Replaced) -> &'static str {
     match replaced {
         _ if edit.value.is_none() => "delete",
         Replaced::Nothing => "create",
         Replaced::Value(_) => "change",
         Replaced::Compacted => "replace a compacted value of",
+        _ => quorate_core::unknown_variant(),
     }
 }
 

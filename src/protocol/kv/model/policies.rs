@@ -74,6 +74,7 @@ impl Store {
     }
 
     /// Checks the changes of an operation other than a request.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn require_allowed(&self, after: &Draft) -> Result<(), PolicyError> {
         let mut changed = after.order.clone();
         changed.sort();
@@ -97,6 +98,7 @@ impl Store {
                 (Policy::Consent { .. }, _) => return Err(PolicyError::NeedsConsent { key }),
                 (Policy::Program { .. }, _) => return Err(PolicyError::NeedsCall { key }),
                 (Policy::WriteOnce | Policy::Owned, _) => {}
+                _ => quorate_core::unknown_variant(),
             }
         }
         Ok(())

@@ -54,6 +54,7 @@ impl Encoding {
         or_else(&found, "it does not exist")
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn describe_cause(self, cause: &StepCause) -> (&'static str, Fields) {
         match cause {
             StepCause::Request { client, name, key, session, number, operation, result } => {
@@ -82,6 +83,7 @@ impl Encoding {
                 };
                 (kind, id.and(fields! { owner, owner_name }))
             }
+            _ => quorate_core::unknown_variant(),
         }
     }
 
@@ -111,7 +113,7 @@ impl Encoding {
 
 impl Describe for KeyWrite {
     fn describe(&self) -> FieldValue {
-        let KeyWrite { key, previous, value } = self;
+        let KeyWrite { key, previous, value, .. } = self;
         FieldValue::Fields(fields! {
             key,
             // In JSON, a value that is not UTF-8 is null, too.

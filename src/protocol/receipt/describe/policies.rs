@@ -67,6 +67,7 @@ impl Describe for Edit {
 }
 
 impl Describe for Protection {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn describe(&self) -> FieldValue {
         let Protection { prefix, policy, since } = self;
         let policy = match policy {
@@ -75,6 +76,7 @@ impl Describe for Protection {
             Policy::Consent { needed, parties } => fields! { type: "consent", needed, parties },
             Policy::Program { code: None } => fields! { type: "paused program" },
             Policy::Program { code: Some(code) } => fields! { type: "program", code },
+            _ => quorate_core::unknown_variant(),
         };
         FieldValue::Fields(fields! { prefix }.and(policy).and(fields! { since_change: since }))
     }
@@ -86,6 +88,7 @@ impl Describe for Owner {
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn describe_error(error: &PolicyError) -> (&'static str, Fields) {
     match error {
         PolicyError::WriteOnce { key } => ("key is write-once", fields! { key }),
@@ -107,9 +110,11 @@ pub(super) fn describe_error(error: &PolicyError) -> (&'static str, Fields) {
             ("request is closed", fields! { request: number }.and(describe_status(*status)))
         }
         PolicyError::Withdrawn { number } => ("party has withdrawn", fields! { request: number }),
+        _ => quorate_core::unknown_variant(),
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn describe_program_error(error: &ProgramError) -> (&'static str, Fields) {
     match error {
         ProgramError::NoProgram { prefix } => ("no such program", fields! { prefix }),
@@ -128,5 +133,6 @@ pub(super) fn describe_program_error(error: &ProgramError) -> (&'static str, Fie
         }
         ProgramError::MayNotUpload => ("client may not upload", fields! {}),
         ProgramError::ModuleSize { bytes } => ("module too large", fields! { bytes }),
+        _ => quorate_core::unknown_variant(),
     }
 }

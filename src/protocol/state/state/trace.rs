@@ -22,14 +22,18 @@ pub struct ExecutionStep {
 
 /// What caused a [`ExecutionStep`].
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum StepCause {
     /// A client's operation. Its result may be a refusal by the service.
     Request {
         client: ClientId,
         name: Blob,
         /// The key that signed the request. It was valid for the client then.
+        #[doc(hidden)]
         key: PublicKey,
+        #[doc(hidden)]
         session: SessionId,
+        #[doc(hidden)]
         number: RequestNumber,
         operation: Blob,
         result: Blob,
@@ -38,8 +42,18 @@ pub enum StepCause {
     Expiry { timer: u64, owner: ClientId, owner_name: Blob },
 }
 
+impl StepCause {
+    /// The name of the client that sent the request, or that owned the timer.
+    pub fn client_name(&self) -> &Blob {
+        match self {
+            StepCause::Request { name, .. } | StepCause::Expiry { owner_name: name, .. } => name,
+        }
+    }
+}
+
 /// The change of one key of the service's data.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct KeyWrite {
     pub key: Blob,
     /// None if the key did not exist.

@@ -59,8 +59,11 @@ pub struct Ledger {
     pace: Pace,
 }
 
+quorate_core::debug_as_name!(Ledger);
+
 /// An item of a [`Ledger`].
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum LedgerEvent {
     /// The next batch was executed.
     Batch {

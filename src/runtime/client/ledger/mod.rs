@@ -44,6 +44,7 @@ impl Default for Pace {
 
 /// Why a snapshot or the ledger cannot be fetched.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LedgerError {
     /// The cluster does not answer, or does not accept the client.
     #[error(transparent)]
@@ -78,10 +79,18 @@ pub enum LedgerError {
     },
     /// Records that a quorum has signed do not give a valid history.
     #[error(transparent)]
-    Invalid(#[from] ReplayError),
+    Invalid(
+        #[doc(hidden)]
+        #[from]
+        ReplayError,
+    ),
     /// The directory of the ledger is invalid, locked or unusable.
     #[error(transparent)]
-    Directory(#[from] FileError),
+    Directory(
+        #[doc(hidden)]
+        #[from]
+        FileError,
+    ),
     /// The `base.state` beside the cluster file is unreadable, or belongs to another cluster.
     #[error(transparent)]
     Base(#[from] quorate_config::ConfigError),

@@ -180,6 +180,7 @@ impl ClientTask {
 }
 
 /// Whether the session may accept the same request later.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn is_temporary(error: SubmitError) -> bool {
     match error {
         SubmitError::QueueFull { .. }
@@ -190,5 +191,6 @@ fn is_temporary(error: SubmitError) -> bool {
         | SubmitError::TooManyWatches(_)
         | SubmitError::TooManyOperations { .. }
         | SubmitError::TooManyBytes { .. } => false,
+        _ => quorate_core::unknown_variant(),
     }
 }

@@ -73,9 +73,9 @@ fn response_keeps_to_its_range() {
 #[test]
 fn follower_gets_nothing_that_is_not_synced_or_not_decided() {
     let mut log = filled(&SimulatedFiles::new(0));
-    assert_eq!(served(&log, after(LAST)), []);
+    assert_eq!(served(&log, after(LAST)), [0_i64; 0]);
     write(&mut log, &[decided(LAST + 1, &batch(LAST + 1, 300))]);
-    assert_eq!(served(&log, after(LAST)), []);
+    assert_eq!(served(&log, after(LAST)), [0_i64; 0]);
     write(&mut log, &[vote(LAST + 4)]);
     assert_eq!(served(&log, after(LAST)), [LAST as i64 + 1]);
 }

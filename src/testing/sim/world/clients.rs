@@ -479,6 +479,7 @@ impl World {
         }
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn check_outcome(&mut self, index: usize, ticket: Ticket, outcome: TicketOutcome) {
         let Some(pending) = self.clients[index].pending.remove(&ticket) else { return };
         self.clients[index].answered += 1;
@@ -517,6 +518,7 @@ impl World {
                 let how = match &answer.how {
                     ReadSource::Quorum { .. } => "read by quorum",
                     ReadSource::Ordered { .. } => "read ordered",
+                    _ => quorate_core::unknown_variant(),
                 };
                 self.coverage.count(how);
                 vec![Some(answer.result)]

@@ -23,6 +23,7 @@ pub const RELAYED: &str = "relayed";
 
 /// One end of a link. A plain number converts to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
 pub enum Site {
     /// The replica with this number.
     Replica(u16),
@@ -60,9 +61,13 @@ pub struct Network {
     runtime: Option<Runtime>,
 }
 
+quorate_core::debug_as_name!(Network);
+
 /// Some links of a [`Network`]. Each change applies to both directions.
 #[must_use = "selecting links does not change them"]
 pub struct Links<'a>(Vec<&'a Relay>);
+
+quorate_core::debug_as_name!(Links '_);
 
 /// The faults of one link.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
