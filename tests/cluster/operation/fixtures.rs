@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// The configuration, keys and data directories of all replicas.
 const ARCHIVE: &str = "replicas-with-public-test-keys.tar.gz";
 
-const RESTORE: &str = "snapshot restore --dir new snapshot --cluster cluster.toml";
+const RESTORE: &str = "snapshot restore --dir new snapshot --cluster cluster.toml --clients 2";
 
 const PARTIES: [&str; 4] = ["acme", "bolt", "cora", "dune"];
 

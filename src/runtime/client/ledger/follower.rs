@@ -35,6 +35,7 @@ use std::path::Path;
 ///         match event {
 ///             LedgerEvent::Batch { seq, operations, .. } => println!("{seq}: {operations:?}"),
 ///             LedgerEvent::Gap { after, seq } => println!("missed {after} to {seq}"),
+///             _ => {}
 ///         }
 ///     }
 ///     Ok(())
