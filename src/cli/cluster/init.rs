@@ -71,7 +71,8 @@ fn parse_first_parameter(text: &str) -> Result<Assignment, String> {
 
 #[derive(Args)]
 pub struct Trial {
-    /// Number of replicas; the cluster tolerates (N-1)/3 faulty ones, rounded down
+    /// Number of replicas; the cluster tolerates (N-1)/3 faulty ones, rounded down. At most ten
+    /// belong to parties
     #[arg(long, value_name = "N", default_value_t = 4,
           value_parser = clap::value_parser!(u16).range(4..=100))]
     replicas: u16,

@@ -225,7 +225,7 @@ struct ProposalList {
 impl fmt::Display for ProposalList {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.proposals.is_empty() && self.too_large.is_empty() {
-            return writeln!(out, "no proposals");
+            return writeln!(out, "no proposals; for changes of keys, see 'quorate consent list'");
         }
         let mut table = Table::new();
         table.load_style(NOTHING).set_header(["ID", "STATUS", "APPROVED BY", "EXPIRES", "CHANGES"]);

@@ -40,8 +40,8 @@ pub struct Proposing {
 
 #[derive(Args)]
 pub struct Approvals {
-    /// Number of administrators who must approve later changes [default: a quorum, e.g. 3 of 4, if
-    /// the number of administrators changes]
+    /// Number of parties that must approve later proposals [default: a quorum, e.g. 3 of 4, if
+    /// the number of parties changes]
     #[arg(long = "approvals", id = "approvals", value_name = "N")]
     pub count: Option<u16>,
 }

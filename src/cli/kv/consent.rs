@@ -137,11 +137,14 @@ impl Command {
                 (ConsentOperation::Withdraw(number), receipt)
             }
         };
+        let is_withdrawal = matches!(operation, ConsentOperation::Withdraw(_));
         let ((_, outcome), saved) =
             globals.execute(KvOperation::Consent(operation), file.receipt.as_deref())?;
         let request = Requested::from_outcome(outcome)?.request;
         let listed = ListedRequest::new(&request);
-        globals.output().print(&describe(&request), &listed).map_err(Failure::though_done)?;
+        let confirmation = if is_withdrawal { "Your party has withdrawn.\n" } else { "" };
+        let text = format!("{confirmation}{}", describe(&request));
+        globals.output().print(&text, &listed).map_err(Failure::though_done)?;
         saved
     }
 }
@@ -185,7 +188,7 @@ fn describe(request: &ChangeRequest) -> String {
     let approvers = names(&request.approvers());
     match request.status {
         RequestStatus::Open => format!(
-            "Change request {number} is approved by {approvers}, and waits for {}.\nThey read it with 'quorate consent \
+            "Change request {number} has the consent of {approvers}, and waits for {}.\nThey read it with 'quorate consent \
              show {number}', and consent with 'quorate consent approve {number}'.\n",
             describe_awaited(request)
         ),

@@ -176,7 +176,7 @@ impl fmt::Display for Change {
                 } = &**party;
                 write!(
                     out,
-                    "add party {name} as an administrator; fingerprint {}; replica {replica} at {}{}; client {name} {}",
+                    "add party {name}; fingerprint {}; replica {replica} at {}{}; client {name} {}",
                     party.fingerprint(),
                     quote(address),
                     replacing(replaces.as_ref()),
@@ -184,12 +184,14 @@ impl fmt::Display for Change {
                 )
             }
             Change::SetAdmin(AdminRequest { name, key, proof: _ }) => {
-                write!(out, "list administrator {name} with key {key}")
+                write!(out, "give party {name} the admin key {key}")
             }
             Change::RemoveAdmin(name) => {
-                write!(out, "remove administrator {name}, and revoke all its clients")
+                write!(out, "remove party {name} with its admin key, and revoke all its clients")
             }
-            Change::SetNeeded(needed) => write!(out, "require {needed} approvals for each change"),
+            Change::SetNeeded(needed) => {
+                write!(out, "require {needed} approvals for each proposal")
+            }
             Change::Client(change) => change.fmt(out),
             Change::SetPolicy { prefix, from, to } => {
                 let verb = if to.is_some() { "set" } else { "lift" };

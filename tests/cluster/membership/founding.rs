@@ -361,7 +361,7 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
             let lines = [
                 "proposal acme/1, approved by acme, bolt, dune: add client billing",
                 "proposal bolt/1, approved by acme, bolt, cora: revoke client billing",
-                "proposal cora/1, approved by acme, bolt, cora: remove administrator dune",
+                "proposal cora/1, approved by acme, bolt, cora: remove party dune",
             ];
             lines.iter().all(|line| log.contains(line)).then_some(())
         });

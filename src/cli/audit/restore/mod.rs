@@ -72,7 +72,7 @@ pub struct Command {
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with = "Trial")]
     #[arg(requires_all = ["name", "cluster_id"])]
     party: Vec<PathBuf>,
-    /// Number of parties that must approve a change [default: a quorum, e.g. 3 of 4]
+    /// Number of parties that must approve a proposal [default: a quorum, e.g. 3 of 4]
     #[arg(long, value_name = "N", requires = "party", conflicts_with = "Trial")]
     approvals: Option<u16>,
     #[command(flatten, next_help_heading = "Trial cluster")]

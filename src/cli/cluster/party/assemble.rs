@@ -25,7 +25,7 @@ pub struct Assemble {
     name: String,
     #[command(flatten)]
     new: NewCluster,
-    /// Number of parties that must approve a change [default: a quorum, e.g. 3 of 4]
+    /// Number of parties that must approve a proposal [default: a quorum, e.g. 3 of 4]
     #[arg(long, value_name = "N")]
     approvals: Option<u16>,
 }

@@ -42,6 +42,6 @@ impl fmt::Display for AdminList<'_> {
         let mut table = Table::new();
         table.load_style(NOTHING).set_header(["PARTY", "ADMIN KEY"]);
         table.add_rows(admins.iter().map(|admin| [admin.name.to_string(), admin.key.to_string()]));
-        writeln!(out, "{approvals} of {} must approve a change\n\n{table}", admins.len())
+        writeln!(out, "{approvals} of {} must approve each proposal\n\n{table}", admins.len())
     }
 }

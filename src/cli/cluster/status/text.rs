@@ -71,16 +71,22 @@ fn wrap(bullet: &str, item: &str) -> String {
     text + &line + "\n"
 }
 
-/// The words of a text, each with its following space. Words in single quotes count as one.
+/// The words of a text, each with its following space. Quoted words count as one, because a replica
+/// may have chosen those in double quotes, and must not get a line of its own that looks like advice.
 fn unbreakable_phrases(text: &str) -> impl Iterator<Item = &str> {
     let mut previous = ' ';
-    let mut is_quoted = false;
+    let mut open_quote = None;
+    let mut is_escaped = false;
     text.split_inclusive(move |character| {
-        if character == '\'' {
-            is_quoted = previous == ' ';
+        let begins_quote = character == '"' || (character == '\'' && previous == ' ');
+        match open_quote {
+            None if begins_quote => open_quote = Some(character),
+            Some(quote) if quote == character && !is_escaped => open_quote = None,
+            _ => {}
         }
+        is_escaped = character == '\\' && !is_escaped;
         previous = character;
-        character == ' ' && !is_quoted
+        character == ' ' && open_quote.is_none()
     })
 }
 
@@ -172,5 +178,12 @@ mod tests {
         let start = format!("the primary's {}", "word ".repeat(15));
         let wrapped = wrap("  ", &format!("{start}run 'quorate member list' now"));
         assert_eq!(wrapped, format!("  {start}run\n    'quorate member list' now\n"));
+    }
+
+    #[test]
+    fn text_of_a_replica_is_never_broken() {
+        let reason =
+            format!("{:?}", format!("\" {} run 'quorate member remove 1'", "x".repeat(99)));
+        assert_eq!(wrap("  ", &reason), format!("  {reason}\n"));
     }
 }

@@ -40,7 +40,7 @@ struct Admission {
     replaces: Option<ReplicaId>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Consequences {
     /// The replicas once all admitted ones have joined.
     replicas: Vec<OwnedReplicas>,
@@ -56,13 +56,16 @@ pub struct Consequences {
     pub warnings: Vec<String>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Serialize)]
 struct OwnedReplicas {
     owner: String,
     count: usize,
+    /// Whether the owner is a party that has left.
+    #[serde(skip)]
+    is_removed: bool,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Serialize)]
 struct OutsideWriter {
     client: String,
     owner: String,
@@ -195,8 +198,11 @@ impl Powers {
         for Protection { prefix, policy, .. } in self.policies() {
             warnings.extend(warnings::of_single_party(prefix, policy, &self.parties));
         }
-        let owned =
-            |(owner, count): (Owner, usize)| OwnedReplicas { owner: owner.to_string(), count };
+        let owned = |(owner, count): (Owner, usize)| OwnedReplicas {
+            owner: owner.to_string(),
+            count,
+            is_removed: owner.party().is_some_and(|party| !self.parties.contains(party)),
+        };
         Consequences {
             replicas: counts.into_iter().map(owned).collect(),
             tolerated_faults,
@@ -325,7 +331,7 @@ impl Consequences {
         let replicas: usize = self.replicas.iter().map(|owned| owned.count).sum();
         let condition =
             if self.has_admissions { ", once all admitted replicas have joined" } else { "" };
-        vec![
+        let mut notes = vec![
             format!(
                 "{} of the {replicas} replicas may be faulty{condition}.",
                 self.tolerated_faults
@@ -335,7 +341,11 @@ impl Consequences {
                 Size(self.party_quota_bytes),
                 Size(self.store_bytes)
             ),
-        ]
+        ];
+        for OwnedReplicas { owner, .. } in self.replicas.iter().filter(|owned| owned.is_removed) {
+            notes.push(format!("{owner} is no longer a party, but its replicas still vote."));
+        }
+        notes
     }
 }
 
@@ -400,6 +410,14 @@ mod tests {
         let warnings = powers(&members, &["echo", "fern", "cora"]).consequences().warnings;
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].starts_with("cora has 2 of the 5 replicas until"), "{warnings:?}");
+    }
+
+    #[test]
+    fn approvers_are_told_that_a_removed_party_keeps_its_replica() {
+        let mut powers = powers(&["acme", "bolt", "cora", "dune"], &[]);
+        assert!(!powers.consequences().to_string().contains("no longer"));
+        powers.apply(&Change::RemoveAdmin(name("dune")), &name("acme"));
+        assert!(powers.consequences().to_string().contains("dune is no longer a party"));
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl ProposalReport {
         let after = powers.after(&self.proposal);
         let consequences = after.consequences();
         let current = powers.consequences();
-        let changes_powers = consequences.to_string() != current.to_string();
+        let changes_powers = consequences != current;
         let mut known = current.warnings;
         let mut warnings = warnings::of(&self.proposal, |client| after.owner_of(client).cloned());
         for warning in &consequences.warnings {
@@ -100,10 +100,10 @@ impl ProposalReport {
         }
     }
 
-    /// As in `acme, bolt: 2 of 3`.
+    /// As in `acme, bolt: 2 of 3 needed`.
     pub fn approvals(&self) -> String {
         format!(
-            "{}: {} of {}",
+            "{}: {} of {} needed",
             names(&self.approvers),
             self.approvers.len(),
             self.proposal.needed()
@@ -124,7 +124,7 @@ impl ProposalReport {
         let ChangeProposal { id, expires, admins, basis: _, changes } = &self.proposal;
         let mut text = format!("Proposal {id}, expires {}\n", expires.rounded());
         text += &format!("cluster {} ({})\n", file.name.escape_debug(), file.id().0);
-        text += &format!("administrators: {}\n\n", names(&admins.names));
+        text += &format!("parties: {}\n\n", names(&admins.names));
         let header_bytes = text.len();
         // All changes take effect together, so their order does not matter to the reader.
         let of_rights = Vec::from_iter(changes.iter().filter_map(RightsChange::of));
@@ -161,11 +161,10 @@ impl ProposalReport {
             )
         };
         if changes.iter().any(changes_admins) {
-            text += "  This changes the administrators, which closes all other proposals.\n";
+            text += "  This changes the parties or their admin keys, which closes all other proposals.\n";
             let (count, needed) = admins_after(admins, changes);
-            text += &format!(
-                "  Afterwards, {needed} of {count} administrators must approve a change.\n"
-            );
+            text +=
+                &format!("  Afterwards, {needed} of {count} parties must approve each proposal.\n");
         }
         text.extend(
             self.changed_powers()
