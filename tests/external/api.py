@@ -38,6 +38,9 @@ def find_reexports():
 
 
 def find_breaking_changes(crate, commit):
+    if subprocess.run(["git", "grep", "--quiet", f'^name = "{crate}"', commit, "--", "Cargo.lock"]).returncode != 0:
+        print(f"{crate} is new since {commit}: compare the types that have moved into it by hand", file=sys.stderr)
+        return []
     command = ["cargo", "semver-checks", "--package", crate, "--baseline-rev", commit, "--default-features"]
     if crate == "quorate-client":
         command += ["--features", "ledger"]

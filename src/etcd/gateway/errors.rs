@@ -154,26 +154,28 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         KvRefusal::PartyQuota { .. } => exceeded(no_space(), "party_percent", refusal),
         KvRefusal::Policy(error) => of_policy(error),
         KvRefusal::Program(error) => of_program(error),
-        KvRefusal::Denied(Denial::NeedsVersion { .. }) => {
-            Status::unimplemented(refusal.to_string())
-        }
         KvRefusal::OtherLease { .. } | KvRefusal::ReadOnly => permission_denied(),
-        KvRefusal::Denied(Denial::RateLimited { .. }) => {
-            exceeded(too_many_requests(), "client_rate", refusal)
-        }
-        KvRefusal::Denied(Denial::QueryTooLarge { .. }) => {
-            exceeded(request_too_large(), "bundle_bytes", refusal)
-        }
-        KvRefusal::Denied(Denial::TooMuchWork { .. }) => exceeded_own("operation_work", refusal),
-        KvRefusal::Denied(Denial::ResultTooLarge { .. }) => {
-            exceeded(Status::internal(refusal.to_string()), "result_bytes", refusal)
-        }
-        KvRefusal::Denied(Denial::Unlisted | Denial::Forbidden { .. }) => {
-            warn("rights", "the cluster refused a request", refusal);
-            permission_denied()
-        }
+        KvRefusal::Denied(denial) => of_denial(denial, refusal),
         KvRefusal::Unreadable | KvRefusal::WriteAsQuery | KvRefusal::Nesting => {
             Status::internal(refusal.to_string())
+        }
+        _ => quorate_core::unknown_variant(),
+    }
+}
+
+#[deny(clippy::wildcard_enum_match_arm)]
+fn of_denial(denial: &Denial, refusal: &KvRefusal) -> Status {
+    match denial {
+        Denial::NeedsVersion { .. } => Status::unimplemented(refusal.to_string()),
+        Denial::RateLimited { .. } => exceeded(too_many_requests(), "client_rate", refusal),
+        Denial::QueryTooLarge { .. } => exceeded(request_too_large(), "bundle_bytes", refusal),
+        Denial::TooMuchWork { .. } => exceeded_own("operation_work", refusal),
+        Denial::ResultTooLarge { .. } => {
+            exceeded(Status::internal(refusal.to_string()), "result_bytes", refusal)
+        }
+        Denial::Unlisted | Denial::Forbidden { .. } => {
+            warn("rights", "the cluster refused a request", refusal);
+            permission_denied()
         }
         _ => quorate_core::unknown_variant(),
     }

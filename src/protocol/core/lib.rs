@@ -37,7 +37,7 @@ macro_rules! serialize_as_text {
 /// Such enums are part of the public API, where they must be able to grow. But our own crates
 /// require exactly the same version of each other, so they never meet an unknown variant. Deny
 /// `clippy::wildcard_enum_match_arm` in the calling function, so that a new variant is still
-/// reported there.
+/// reported there. That lint overlooks hidden variants, and a `match` on a tuple.
 #[track_caller]
 pub fn unknown_variant() -> ! {
     unreachable!("a match lacks a variant of an enum from the same release")

@@ -131,6 +131,7 @@ pub enum Action {
     /// Deletes keys.
     Delete(Delete),
     /// Executes a nested transaction, by its index in the list of blocks.
+    #[doc(hidden)]
     Nested(u32),
 }
 
@@ -352,15 +353,13 @@ pub enum KvOutcome {
         previous: List<Item>,
     },
     /// The outcomes of a transaction and of the nested ones that were executed.
-    #[doc(hidden)]
-    Txn(List<BlockOutcome>),
+    Txn(#[doc(hidden)] List<BlockOutcome>),
     /// The outcome of a nested transaction, by its index in the list of outcomes.
+    #[doc(hidden)]
     Nested(u32),
     /// There is only the revision.
-    #[doc(hidden)]
     Revision,
     /// A lease that was created, renewed or asked for.
-    #[doc(hidden)]
     Lease {
         /// How long it lives after each renewal.
         ttl: Span,
@@ -370,10 +369,8 @@ pub enum KvOutcome {
         keys: List<Blob>,
     },
     /// The IDs of the leases that the client may see.
-    #[doc(hidden)]
     Leases(List<LeaseId>),
     /// Changes of keys.
-    #[doc(hidden)]
     Events {
         /// The changes in order.
         events: List<Event>,
@@ -382,7 +379,6 @@ pub enum KvOutcome {
         through: u64,
     },
     /// The size of the store.
-    #[doc(hidden)]
     Size {
         /// The lowest revision that can be read; 0 if no history was deleted.
         first: u64,
@@ -394,13 +390,10 @@ pub enum KvOutcome {
         leases: u64,
     },
     /// A change request after the operation, with its edits.
-    #[doc(hidden)]
     Request(Box<ChangeRequest>, List<Edit>),
     /// The next change requests that the client may see.
-    #[doc(hidden)]
     Requests(List<ChangeRequest>),
     /// The bytes that count against the quotas. Those who use none are left out.
-    #[doc(hidden)]
     Usage {
         /// Each client's keys and leases.
         clients: List<(ClientId, u64)>,
@@ -408,7 +401,6 @@ pub enum KvOutcome {
         parties: List<(Owner, u64)>,
     },
     /// A program has accepted a call, and its changes were made.
-    #[doc(hidden)]
     Called {
         /// The SHA-256 of the module that ran.
         code: Digest,
@@ -418,7 +410,6 @@ pub enum KvOutcome {
         time: Timestamp,
     },
     /// A page of the history of a key.
-    #[doc(hidden)]
     History(HistoryPage),
 }
 

@@ -71,8 +71,10 @@ pub fn policy(policy: &Policy) -> String {
         Policy::WriteOnce => "write-once".into(),
         Policy::Owned => "owned".into(),
         Policy::Consent { needed, parties } => format!("consent of {needed} of {}", names(parties)),
-        Policy::Program { code: None } => "paused program".into(),
-        Policy::Program { code: Some(code) } => format!("program with SHA-256 {code}"),
+        Policy::Program { code } => match code {
+            None => "paused program".into(),
+            Some(code) => format!("program with SHA-256 {code}"),
+        },
         _ => quorate_core::unknown_variant(),
     }
 }

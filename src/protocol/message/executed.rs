@@ -19,7 +19,7 @@ pub struct ExecutedOperation {
     pub time: Timestamp,
     /// Who caused it; for a request, also the operation and its result.
     pub cause: StepCause,
-    /// The changed keys of the service's data. For the key-value store, `quorate_kv::events_of`
+    /// The changed keys of the service's data. For the key-value store, the function `events_of`
     /// decodes them.
     pub writes: Vec<KeyWrite>,
     /// The change of replicas, clients or administrators that it made, with the approvers.

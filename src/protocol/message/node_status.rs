@@ -123,7 +123,6 @@ pub struct NodeStatus {
     #[doc(hidden)]
     pub last_view_change: Option<ViewChangeStatus>,
     /// Evidence against replicas that no operator has dismissed, also of earlier epochs.
-    #[doc(hidden)]
     pub evidence: Vec<EvidenceSummary>,
     /// The other replicas, as seen by this one.
     #[doc(hidden)]
@@ -301,6 +300,7 @@ pub struct TimerStatus {
 
 /// Names a replica that signed two conflicting messages.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct EvidenceSummary {
     /// Number of the faulty replica.
     pub replica: u16,
@@ -551,6 +551,7 @@ const STALLED_MS: u64 = 10_000;
 
 impl EvidenceSummary {
     /// Summarises evidence.
+    #[doc(hidden)]
     pub fn of(evidence: &Evidence) -> EvidenceSummary {
         let kind = match evidence {
             Evidence::PrePrepare(..) => "pre-prepare",

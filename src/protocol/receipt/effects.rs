@@ -358,19 +358,16 @@ fn is_vote_on_refused_proposal(result: &[u8]) -> bool {
 /// keys that its outcome shows to have existed. The outcome is `None` if the replicas dropped it.
 #[deny(clippy::wildcard_enum_match_arm)]
 fn changes_by(action: &Action, outcome: Option<&KvOutcome>) -> Vec<KeyChange> {
-    match (action, outcome) {
-        (Action::Put(put), _) => {
-            vec![KeyChange::Put { key: put.key.clone(), value: put.value.clone() }]
-        }
-        (Action::Delete(delete), Some(KvOutcome::Deleted { count: 1, previous: _ }))
-            if delete.keys.is_single() =>
-        {
-            vec![KeyChange::Delete { key: delete.keys.from.clone() }]
-        }
-        (Action::Delete(_), Some(KvOutcome::Deleted { count: _, previous })) => {
+    match action {
+        Action::Put(put) => vec![KeyChange::Put { key: put.key.clone(), value: put.value.clone() }],
+        Action::Delete(delete) => {
+            let Some(KvOutcome::Deleted { count, previous }) = outcome else { return Vec::new() };
+            if *count == 1 && delete.keys.is_single() {
+                return vec![KeyChange::Delete { key: delete.keys.from.clone() }];
+            }
             previous.iter().map(|item| KeyChange::Delete { key: item.key.clone() }).collect()
         }
-        (Action::Delete(_) | Action::Range(_) | Action::Nested(_), _) => Vec::new(),
+        Action::Range(_) | Action::Nested(_) => Vec::new(),
         _ => quorate_core::unknown_variant(),
     }
 }

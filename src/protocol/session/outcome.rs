@@ -259,13 +259,13 @@ pub enum SubmitError {
         "{waiting} operations are queued, and the limit is {limit}: number {oldest} has no outcome \
          yet; wait for it, or abandon it"
     )]
-    #[doc(hidden)]
     QueueFull {
         /// Operations in the queue.
         waiting: u64,
         /// Operations allowed in the queue.
         limit: u64,
         /// The lowest number without an outcome.
+        #[doc(hidden)]
         oldest: RequestNumber,
     },
     /// The queue behind the window would have too many bytes.

@@ -116,6 +116,10 @@ impl Error {
     /// Whether the operation may have been executed, or may still be. If not, it is safe to send it
     /// again.
     ///
+    /// Taking a lock and campaigning consist of several operations, and this method describes only
+    /// the one that failed. It is always safe to try them again, but the new attempt may have to wait
+    /// until the lease of the failed one has been revoked or has expired.
+    ///
     /// Use this method in the wildcard arm of a `match`, because later releases may add variants.
     pub fn may_have_taken_effect(&self) -> bool {
         match self {

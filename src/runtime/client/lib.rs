@@ -46,8 +46,9 @@
 //!
 //! Every type that is documented here follows semantic versioning, even if another of Quorate's
 //! crates defines it. Hidden fields, variants and methods do not. Most enums and results are
-//! `non_exhaustive`, so that the store can get new operations. The other structs, such as [`Put`]
-//! and [`Item`], are part of a frozen wire format, and will never get another field.
+//! `non_exhaustive`, so that the store can get new operations. A struct or variant that has hidden
+//! fields may also get more, so match it with `..`. All others keep their fields for good: [`Put`]
+//! and [`Item`], for example, are part of a frozen wire format.
 //!
 //! # Unknown outcomes
 //!
@@ -112,6 +113,8 @@ pub use quorate_config::ConfigError;
 pub use quorate_core::name::Name;
 pub use quorate_core::types::{ClientId, Digest, Seq, Span, Timestamp};
 pub use quorate_core::wire::{Blob, List};
+#[cfg(feature = "ledger")]
+pub use quorate_kv::events_of;
 pub use quorate_kv::{
     Action, CallFailure, ChangeAuthor, ChangeCause, ChangeRequest, Compare, Consent, Content,
     Delete, Edit, Event, Field, Filter, HistoryLine, HistoryPage, HistoryQuery, Item, KvOutcome,

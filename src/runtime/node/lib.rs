@@ -90,7 +90,7 @@ pub use builder::NodeBuilder;
 pub use error::NodeError;
 pub use quorate_config::ConfigError;
 pub use quorate_message::node_status::{
-    DiskProblem, NodeStatus, ReportedParticipation, Role, RunState,
+    DiskProblem, EvidenceSummary, NodeStatus, ReportedParticipation, Role, RunState,
 };
 pub use running::Node;
 

@@ -168,7 +168,7 @@ async fn mistakes_in_the_options_are_explained() {
         (Cluster::builder().replicas(0), "at least 4"),
         (Cluster::builder().parties(["acme", "bolt"]), "the parties are invalid"),
     ] {
-        let error = builder.start().await.err().expect(expected).to_string();
+        let error = builder.start().await.expect_err(expected).to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

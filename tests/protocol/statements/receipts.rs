@@ -391,7 +391,7 @@ fn changed_receipt_of_admin_operation_is_invalid_or_true() {
         &format!(
             r#"type: vote proposal: "admin-0/7" digest: {digest} expires: 1970-01-01T00:00:00Z
             claimed admins: names: - "admin-0" keys: - {} needed: 1 basis: position: 0 chain: {}
-            changes: - "require 2 approvals for each change" approvals: - "admin-0" withdrawals: none"#,
+            changes: - "require 2 approvals for each proposal" approvals: - "admin-0" withdrawals: none"#,
             key(13),
             store.cluster.epoch.cluster().0,
         ),

@@ -102,7 +102,8 @@ fn describe_action(action: &Action) -> Fields {
                 returns: match content {
                     Content::Items => "keys and values",
                     Content::Keys => "keys only",
-                    Content::Count => "count only", _ => quorate_core::unknown_variant(),
+                    Content::Count => "count only",
+                    _ => quorate_core::unknown_variant(),
                 },
                 limit: unless_zero(u64::from(*limit), "none"),
                 counts_all,

@@ -74,8 +74,10 @@ impl Describe for Protection {
             Policy::WriteOnce => fields! { type: "write-once" },
             Policy::Owned => fields! { type: "owned" },
             Policy::Consent { needed, parties } => fields! { type: "consent", needed, parties },
-            Policy::Program { code: None } => fields! { type: "paused program" },
-            Policy::Program { code: Some(code) } => fields! { type: "program", code },
+            Policy::Program { code } => match code {
+                None => fields! { type: "paused program" },
+                Some(code) => fields! { type: "program", code },
+            },
             _ => quorate_core::unknown_variant(),
         };
         FieldValue::Fields(fields! { prefix }.and(policy).and(fields! { since_change: since }))

@@ -543,7 +543,9 @@ impl World {
             {
                 return self.time_out(index, ticket, pending);
             }
-            other => {
+            other @ (TicketOutcome::Unknown { .. }
+            | TicketOutcome::NotSent
+            | TicketOutcome::ReadFailure(_)) => {
                 let problem = format!("c{index} {ticket:?} ended with {other:?}");
                 return self.checker.fail_client(problem);
             }
