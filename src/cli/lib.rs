@@ -23,8 +23,6 @@ mod files;
 mod globals;
 mod help;
 mod kv;
-#[cfg(feature = "demo")]
-mod playground;
 mod serve;
 mod signals;
 mod tools;

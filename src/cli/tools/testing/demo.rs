@@ -1,11 +1,11 @@
 //! `quorate demo`: a local cluster with gateway and console, whose replicas can be made to fail.
 
+use super::playground::{
+    self, DemoError, DemoOptions, Purpose, ReceiptCheck, Servers, find_replica,
+};
 use crate::Failure;
 use crate::globals::{Globals, on_runtime};
 use crate::output::Output;
-use crate::playground::{
-    self, DemoError, DemoOptions, Purpose, ReceiptCheck, Servers, find_replica,
-};
 use crate::serve::listening::Listening;
 use crate::signals::Stops;
 use clap::Args;

@@ -1,11 +1,11 @@
 //! `quorate dev`: an empty cluster for the tests of an application.
 
 use super::demo::find_replicas;
+use super::playground::{Addresses, Demo, DemoOptions, Member, Purpose};
 use crate::Failure;
 use crate::cluster::policy::parse_escaped;
 use crate::globals::on_runtime;
 use crate::output::print_json;
-use crate::playground::{Addresses, Demo, DemoOptions, Member, Purpose};
 use crate::serve::listening::resolve;
 use crate::serve::replica::{raise_file_limit, stdin_closed};
 use crate::signals::Stops;

@@ -6,6 +6,8 @@ mod byzantine_node;
 mod demo;
 #[cfg(feature = "demo")]
 mod dev;
+#[cfg(feature = "demo")]
+mod playground;
 
 use crate::Failure;
 use crate::globals::Globals;

@@ -1,11 +1,11 @@
 //! The routes that are added to the console: faults, the network, liars, the verdict and the load.
 //! `docs/guides/dev.md` describes them.
 
-use crate::playground::DemoError;
-use crate::playground::cluster::{Action, Cluster, ReplicaReport};
-use crate::playground::guarantees::Guarantees;
-use crate::playground::load::{Counts, Load};
-use crate::playground::network::{NetworkReport, NetworkRequest, SiteName};
+use super::DemoError;
+use super::cluster::{Action, Cluster, ReplicaReport};
+use super::guarantees::Guarantees;
+use super::load::{Counts, Load};
+use super::network::{NetworkReport, NetworkRequest, SiteName};
 use axum::body::Bytes;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};

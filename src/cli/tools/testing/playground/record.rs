@@ -1,8 +1,8 @@
 //! The last step of the tour: a record that no party can change alone, and its receipt.
 
-use crate::playground::directory::{DemoClient, DemoDirectory};
-use crate::playground::tour::require_value;
-use crate::playground::{DemoError, Narrator, client_builder, connect, run_command};
+use super::directory::{DemoClient, DemoDirectory};
+use super::tour::require_value;
+use super::{DemoError, Narrator, client_builder, connect, run_command};
 use quorate_client::{Edit, Error, KeyValueClient, KvRefusal, Policy, PolicyError};
 use quorate_testkit::internal::Administrators;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 //! An earlier demo may have left its cluster beyond repair, so no cluster is used twice. A lock
 //! file marks the directory as a demo's, whose cluster may be deleted, and keeps a second demo out.
 
-use crate::playground::{DemoError, DemoOptions, Purpose};
+use super::{DemoError, DemoOptions, Purpose};
 use quorate_config::paths::{CONFIG, KEYS};
 use quorate_config::{AccessGrant, ClusterFile, InitOptions, Layout, Ports, TRIAL_PARTIES, ports};
 use quorate_core::name::Name;

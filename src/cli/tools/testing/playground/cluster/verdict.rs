@@ -1,7 +1,7 @@
 //! Gives the testkit's verdict on a cluster of processes.
 
 use super::{Action, Cluster};
-use crate::playground::DemoError;
+use crate::tools::testing::playground::DemoError;
 use quorate_byzantine::find_behaviour;
 use quorate_testkit::Finding;
 use quorate_testkit::internal::{

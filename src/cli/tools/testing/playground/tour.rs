@@ -1,10 +1,10 @@
 //! The demonstration: a write, a lying replica, a killed primary, and a record under a policy.
 //! Each claim is observed first.
 
-use crate::playground::cluster::{Action, Cluster};
-use crate::playground::directory::{DemoClient, DemoDirectory};
-use crate::playground::record::{self, ReceiptCheck};
-use crate::playground::{DemoError, Narrator, client_builder, connect, sample, wait_until};
+use super::cluster::{Action, Cluster};
+use super::directory::{DemoClient, DemoDirectory};
+use super::record::{self, ReceiptCheck};
+use super::{DemoError, Narrator, client_builder, connect, sample, wait_until};
 use quorate_client::internal::{await_late_answers, wrong_answers};
 use quorate_client::{KeyValueClient, ReadMode};
 use quorate_core::sync::Mutex;

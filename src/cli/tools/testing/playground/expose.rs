@@ -9,7 +9,7 @@ pub(super) async fn expose(listener: TcpListener, server: SocketAddr) {
     loop {
         match listener.accept().await {
             Ok((caller, _)) => drop(tokio::spawn(forward(caller, server))),
-            Err(_) => tokio::time::sleep(crate::playground::POLL_INTERVAL).await,
+            Err(_) => tokio::time::sleep(super::POLL_INTERVAL).await,
         }
     }
 }

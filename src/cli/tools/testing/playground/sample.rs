@@ -1,8 +1,8 @@
 //! Sample data, so that every view of the console shows something.
 
-use crate::playground::DemoError;
-use crate::playground::directory::{DemoClient, DemoDirectory};
-use crate::playground::{client_builder, connect, run_command};
+use super::DemoError;
+use super::directory::{DemoClient, DemoDirectory};
+use super::{client_builder, connect, run_command};
 use quorate_client::KeyValueClient;
 use std::path::Path;
 use tokio::process::Command;

@@ -1,7 +1,7 @@
 //! The requests and responses of `/api/network`.
 
-use crate::playground::cluster::Cluster;
-use crate::playground::{DemoError, find_replica};
+use super::cluster::Cluster;
+use super::{DemoError, find_replica};
 use quorate_core::types::Span;
 use quorate_testkit::internal::Condition;
 use quorate_testkit::{Links, Site};

@@ -1,6 +1,6 @@
 //! Why a demo fails.
 
-use crate::playground::TIMEOUT;
+use super::TIMEOUT;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;

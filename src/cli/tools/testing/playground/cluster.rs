@@ -2,10 +2,10 @@
 
 mod verdict;
 
-use crate::playground::DemoError;
-use crate::playground::directory::{DemoDirectory, remove_directory};
-use crate::playground::guarantees::Guarantees;
-use crate::playground::{POLL_INTERVAL, TIMEOUT, wait_until};
+use super::DemoError;
+use super::directory::{DemoDirectory, remove_directory};
+use super::guarantees::Guarantees;
+use super::{POLL_INTERVAL, TIMEOUT, wait_until};
 use quorate_byzantine::find_behaviour;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_message::node_status::NodeStatus;
