@@ -178,6 +178,20 @@ async fn start_lossy(cluster: &mut Cluster, loses: Loses) -> Switch {
 /// outage begins.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
+async fn gateway_that_the_replicas_refuse_has_no_quorum() {
+    let cluster = Cluster::create_files(Parameters::default());
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let served = Served::new(cluster.client_builder(1)).await;
+    served.wait_until_serving().await;
+    let revoke = "client revoke client-1 --admin-key keys/admin-0.key";
+    tokio::task::block_in_place(|| processes.expect(0, revoke));
+    served.wait_for_metric("has_quorum 0").await;
+    wait_for_page(served.address, "/metrics", 200, "etcd_server_has_leader 0\n").await;
+    assert_unavailable(served.kv().range(with_leader(get("a"))).await, NO_LEADER);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn calls_that_require_a_leader_are_refused_while_two_replicas_hang() {
     let cluster = Cluster::create_files(Parameters::default());
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);

@@ -96,7 +96,6 @@ transitions! {
         HealthChecksShareAProbe,
         PageGetsAnOldSize,
         QuorumIsLost,
-        GatewayIsRevoked,
         WatchStalls,
         WatchStallsAlthoughFramesArrive,
     ]

@@ -44,7 +44,11 @@ pub(super) async fn follow(driver: Weak<Driver>, client: Client, has_quorum: wat
                 for connection in connections.iter().filter(|open| silent.contains(&open.to())) {
                     connection.outbox().push(heartbeat::REQUEST.into(), Priority::Urgent);
                 }
-                report_quorum(&has_quorum, driver.with(|machine| machine.has_quorum()));
+                report_quorum(
+                    &has_quorum,
+                    driver.with(|machine| machine.has_quorum()),
+                    &connections,
+                );
                 report_stall(&mut was_stalled, driver.with(|machine| machine.is_stalled()));
             }
             tokio::time::sleep(TICK.into()).await;
@@ -74,7 +78,6 @@ fn observe(
             heartbeat_age: heard.heartbeat.map(|(_, arrived)| arrived.elapsed().into()),
             arrivals: Arrivals { frames: heard.frames, last_part },
             is_connected: connection.state() == ConnectionState::Connected,
-            refuses_key: matches!(connection.state(), ConnectionState::KeyRefused(_)),
         });
     }
     let epoch = current_epoch(client);
@@ -93,13 +96,27 @@ fn report_stall(was_stalled: &mut bool, is_stalled: bool) {
     }
 }
 
-fn report_quorum(has_quorum: &watch::Sender<bool>, is_present: bool) {
+fn report_quorum(
+    has_quorum: &watch::Sender<bool>,
+    is_present: bool,
+    connections: &[Arc<PeerConnection>],
+) {
     if *has_quorum.borrow() == is_present {
         return;
     }
     has_quorum.send_replace(is_present);
+    let refuses_key = |connection: &&Arc<PeerConnection>| {
+        matches!(connection.state(), ConnectionState::KeyRefused(_))
+    };
+    let refusals = connections.iter().filter(refuses_key).count();
     if is_present {
         tracing::info!("the cluster has a quorum again");
+    } else if 2 * refusals > connections.len() {
+        tracing::warn!(
+            "this gateway has no quorum, because the replicas refuse the keys of its client. If they \
+             were rotated, restart it with the new ones; 'quorate client list' shows whether the \
+             client was revoked"
+        );
     } else {
         tracing::warn!(
             "the cluster has no quorum, or this gateway cannot reach one, so calls that require a \

@@ -5,6 +5,9 @@
 //! correct replicas alone meet both conditions, so liars cannot cause an outage. One of the `W` is
 //! correct, so liars cannot hide an outage that the correct replicas see. The time that requests
 //! take plays no role: a slow link or a view change delays them, too.
+//!
+//! A replica that refuses the gateway's key sends no heartbeats, so a gateway whose client was
+//! revoked has no quorum either.
 
 use crate::state_machine::transitions::Transition;
 use quorate_core::types::{Committee, Instant, ReplicaId, Span};
@@ -27,7 +30,6 @@ pub(crate) struct Heard {
     pub(crate) heartbeat_age: Option<Span>,
     pub(crate) arrivals: Arrivals,
     pub(crate) is_connected: bool,
-    pub(crate) refuses_key: bool,
 }
 
 impl Heard {
@@ -78,16 +80,9 @@ impl Detector {
             }
         }
         let is_enough = voting >= committee.quorum() && serving >= committee.weak_quorum();
-        // The calls of a revoked client fail with an error that names the cause. "No leader" would
-        // hide that error.
-        let refusals = observations.iter().filter(|observation| observation.refuses_key).count();
-        let is_revoked = refusals >= committee.quorum();
-        self.doubtful_ticks =
-            if is_enough || is_revoked { 0 } else { self.doubtful_ticks.saturating_add(1) };
+        self.doubtful_ticks = if is_enough { 0 } else { self.doubtful_ticks.saturating_add(1) };
         if !self.has_quorum() {
             Transition::QuorumIsLost.note();
-        } else if is_revoked {
-            Transition::GatewayIsRevoked.note();
         }
     }
 

@@ -107,12 +107,10 @@ impl Health {
                 heartbeat_age: None,
                 arrivals,
                 is_connected: true,
-                refuses_key: false,
             };
             let new = Replica { link, heard, last_data: self.last_tick };
             let replica = self.replicas.entry(*id).or_insert(new);
-            replica.heard.refuses_key = replica.link == Link::RefusesKey;
-            replica.heard.is_connected = !replica.heard.refuses_key;
+            replica.heard.is_connected = replica.link != Link::RefusesKey;
             replica.heard.heartbeat_age = match replica.link {
                 Link::Frames => Some(Span::ZERO),
                 _ => replica.heard.heartbeat_age.map(|age| age.plus(TICK)),
@@ -133,7 +131,6 @@ impl Health {
         }
     }
 
-    /// A revoked gateway reports no outage, because its calls get a better error.
     fn is_enough(&self) -> bool {
         let faults = self.members.len() / 3;
         let is_heard =
@@ -142,8 +139,7 @@ impl Health {
             self.replicas.values().filter(is_heard).map(|replica| replica.heard.standing);
         let voting = standings.filter(|standing| *standing != Some(NotVoting));
         let serving = voting.clone().filter(|standing| *standing != Some(Stuck));
-        let refusing = self.replicas.values().filter(|replica| replica.link == Link::RefusesKey);
-        (voting.count() > 2 * faults && serving.count() > faults) || refusing.count() > 2 * faults
+        voting.count() > 2 * faults && serving.count() > faults
     }
 
     pub(super) fn on_ask(&mut self, question: &Question, now: Instant) {
