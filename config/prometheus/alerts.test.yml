@@ -30,20 +30,16 @@ tests:
               runbook_url: docs/guides/runbooks.md#replica-down
   - interval: 1m
     input_series:
-      - { series: 'quorate_connected_peers{job="quorate",instance="bad"}', values: 1x30 }
-      - { series: 'quorate_connected_peers{job="quorate",instance="good"}', values: 2x30 }
-      - { series: 'quorate_outbox_bytes{job="quorate",instance="bad",peer="1",name="bolt"}', values: 0x30 }
-      - { series: 'quorate_outbox_bytes{job="quorate",instance="good",peer="1",name="bolt"}', values: 0x30 }
-      - { series: 'quorate_outbox_bytes{job="quorate",instance="bad",peer="2",name="cora"}', values: 0x30 }
-      - { series: 'quorate_outbox_bytes{job="quorate",instance="good",peer="2",name="cora"}', values: 0x30 }
+      - { series: 'quorate_peer_connected{job="quorate",instance="ours",peer="1",name="bolt"}', values: 1x30 }
+      - { series: 'quorate_peer_connected{job="quorate",instance="ours",peer="2",name="cora"}', values: 0x30 }
     alert_rule_test:
       - { alertname: QuoratePeerMissing, eval_time: 0m, exp_alerts: [] }
       - alertname: QuoratePeerMissing
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { severity: warning, job: quorate, instance: bad }
+          - exp_labels: { severity: warning, job: quorate, instance: ours, peer: "2", name: cora }
             exp_annotations:
-              summary: Replica bad is not connected to all other replicas.
+              summary: The replica of cora is not connected to ours.
               runbook_url: docs/guides/runbooks.md#replica-down
   - interval: 1m
     input_series:
@@ -262,13 +258,23 @@ tests:
     input_series:
       - { series: 'quorate_gateway_wrong_answers_total{job="quorate-gateway",instance="bad",name="cora"}', values: _x15 1x15 }
       - { series: 'quorate_gateway_wrong_answers_total{job="quorate-gateway",instance="good",name="cora"}', values: 0x30 }
+      - { series: 'quorate_ledger_wrong_answers_total{job="quorate-ledger",instance="follower",name="bolt"}', values: 5x30 }
+      - { series: 'quorate_snapshot_wrong_answers_total{job="quorate-snapshots",instance="backups",name="dune"}', values: 1x30 }
     alert_rule_test:
       - alertname: QuorateWrongAnswers
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: critical, job: quorate-gateway, instance: bad, name: cora }
             exp_annotations:
-              summary: Replica cora has contradicted answers that the gateway bad accepted.
+              summary: Replica cora has contradicted answers that bad accepted.
+              runbook_url: docs/guides/runbooks.md#wrong-answers
+          - exp_labels: { severity: critical, job: quorate-ledger, instance: follower, name: bolt }
+            exp_annotations:
+              summary: Replica bolt has contradicted answers that follower accepted.
+              runbook_url: docs/guides/runbooks.md#wrong-answers
+          - exp_labels: { severity: critical, job: quorate-snapshots, instance: backups, name: dune }
+            exp_annotations:
+              summary: Replica dune has contradicted answers that backups accepted.
               runbook_url: docs/guides/runbooks.md#wrong-answers
   - interval: 1m
     input_series:
@@ -280,7 +286,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: quorate-gateway, instance: bad, name: cora, cause: flood }
             exp_annotations:
-              summary: "The gateway bad keeps disconnecting replica cora: flood."
+              summary: "bad keeps disconnecting replica cora: flood."
               runbook_url: docs/guides/runbooks.md#suspended-replica
   - interval: 1m
     input_series:

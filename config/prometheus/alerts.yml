@@ -17,13 +17,13 @@ groups:
         annotations:
           summary: "Replica {{ $labels.instance }} runs, but does not vote."
           runbook_url: docs/guides/runbooks.md#replica-down
-      # A party may scrape only its own replica. That has an outbox for each peer.
+      # A party may scrape only its own replica, so this is how it learns of the others' outages.
       - alert: QuoratePeerMissing
-        expr: quorate_connected_peers < count without (peer, name) (quorate_outbox_bytes)
+        expr: quorate_peer_connected == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Replica {{ $labels.instance }} is not connected to all other replicas."
+          summary: "The replica of {{ $labels.name }} is not connected to {{ $labels.instance }}."
           runbook_url: docs/guides/runbooks.md#replica-down
       - alert: QuorateNoProgress
         expr: quorate_is_ready == 0
@@ -155,16 +155,22 @@ groups:
           summary: "{{ $labels.instance }} sees two processes with the TLS key of one peer."
           runbook_url: docs/guides/runbooks.md#impersonated-replica
       - alert: QuorateWrongAnswers
-        expr: quorate_gateway_wrong_answers_total > 0
+        expr: |
+          quorate_gateway_wrong_answers_total > 0
+          or quorate_ledger_wrong_answers_total > 0
+          or quorate_snapshot_wrong_answers_total > 0
         labels: { severity: critical }
         annotations:
-          summary: "Replica {{ $labels.name }} has contradicted answers that the gateway {{ $labels.instance }} accepted."
+          summary: "Replica {{ $labels.name }} has contradicted answers that {{ $labels.instance }} accepted."
           runbook_url: docs/guides/runbooks.md#wrong-answers
       - alert: QuorateReplicaSuspended
-        expr: increase(quorate_gateway_replica_offences_total[15m]) > 2
+        expr: |
+          increase(quorate_gateway_replica_offences_total[15m]) > 2
+          or increase(quorate_ledger_replica_offences_total[15m]) > 2
+          or increase(quorate_snapshot_replica_offences_total[15m]) > 2
         labels: { severity: critical }
         annotations:
-          summary: "The gateway {{ $labels.instance }} keeps disconnecting replica {{ $labels.name }}: {{ $labels.cause }}."
+          summary: "{{ $labels.instance }} keeps disconnecting replica {{ $labels.name }}: {{ $labels.cause }}."
           runbook_url: docs/guides/runbooks.md#suspended-replica
       - alert: QuorateGatewayDown
         expr: up{job="quorate-gateway"} == 0

@@ -265,6 +265,8 @@ metrics! {
     in_state_transfer: Gauge,
     /// Peers that this replica is connected to
     connected_peers: Gauge,
+    /// 1 if this replica is connected to this other member, and 0 if not
+    peer_connected: Family<PeerLabel, Gauge>,
     /// Clients that are connected
     connected_clients: Gauge,
     /// Numbers about the data of the service, by name
@@ -389,12 +391,17 @@ impl Metrics {
         self.inbox_bytes.set(signed(traffic.inbox.bytes));
         let connected = traffic.peers.iter().filter(|peer| peer.is_connected).count();
         self.connected_peers.set(signed(connected));
-        // Alerts count these series, so a replica that has left must not keep one.
+        // A replica that has left must not keep a series.
         self.outbox_bytes.clear();
+        self.peer_connected.clear();
         for peer in &traffic.peers {
             let name =
                 epoch.member(peer.peer).map(|member| member.name.to_string()).unwrap_or_default();
             let label = PeerLabel { peer: u64::from(peer.peer.0), name };
+            // The other peers have left or not joined yet, so nobody should be alerted about them.
+            if epoch.member(peer.peer).is_some() {
+                self.peer_connected.get_or_create(&label).set(i64::from(peer.is_connected));
+            }
             self.outbox_bytes.get_or_create(&label).set(signed(peer.outbox_bytes));
             raise(&self.dropped_messages.get_or_create(&label), peer.dropped);
         }

@@ -5,6 +5,7 @@ use crate::support::{ReplicaProcesses, TEST_TIMEOUT, quorate, until_found};
 use quorate_config::{ClusterFile, Layout, keys, ports};
 use quorate_core::hex::hex;
 use quorate_testkit::internal::Processes;
+use quorate_testkit::internal::admin;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -366,6 +367,12 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
             lines.iter().all(|line| log.contains(line)).then_some(())
         });
     }
+    // The alert for a missing peer must know echo, and must not wait for dune.
+    let metrics = until_found("a connection to echo", || {
+        let (_, page) = admin::get(processes.admin(0), "/metrics").ok()?;
+        page.contains("quorate_peer_connected{peer=\"4\",name=\"echo\"} 1\n").then_some(page)
+    });
+    assert!(!metrics.contains("quorate_peer_connected{peer=\"3\""), "{metrics}");
     add_and_remove_party(&hosts);
     // The new party is needed for a quorum.
     processes.kill(0);
