@@ -397,3 +397,16 @@ tests:
             exp_annotations:
               summary: bad has not completed a check of its files for a day.
               runbook_url: docs/guides/runbooks.md#damaged-files
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_proposal_waiting{job="quorate",instance="ours",proposal="acme/7"}', values: 1x30 }
+      - { series: 'quorate_proposal_waiting{job="quorate",instance="ours",proposal="acme/6"}', values: 1x10 stale }
+    alert_rule_test:
+      - { alertname: QuorateProposalWaiting, eval_time: 10m, exp_alerts: [] }
+      - alertname: QuorateProposalWaiting
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate, instance: ours, proposal: acme/7 }
+            exp_annotations:
+              summary: The proposal acme/7 waits for the party of ours.
+              runbook_url: docs/guides/runbooks.md#waiting-proposal

@@ -69,6 +69,13 @@ groups:
         annotations:
           summary: "A change of the members or parameters is stuck at {{ $labels.instance }}."
           runbook_url: docs/guides/runbooks.md#unfinished-change
+      - alert: QuorateProposalWaiting
+        expr: quorate_proposal_waiting == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The proposal {{ $labels.proposal }} waits for the party of {{ $labels.instance }}."
+          runbook_url: docs/guides/runbooks.md#waiting-proposal
       - alert: QuorateStoreNearlyFull
         expr: quorate_service{name="data_bytes"} > ignoring (name) 0.9 * quorate_data_limit_bytes
         for: 5m

@@ -1,10 +1,11 @@
 //! All commands, and the entry points that parse and run them.
 
+use crate::cluster::status;
 use crate::globals::Globals;
 use crate::{Failure, audit, cluster, help, kv, serve, tools};
 use clap::error::ErrorKind;
 use clap::{Args, Command, FromArgMatches, Subcommand};
-use quorate_kv::{KeyValue, KvOperation};
+use quorate_kv::KeyValue;
 use quorate_receipt::Encoding;
 use quorate_state::RawService;
 use std::ffi::OsString;
@@ -101,7 +102,7 @@ impl ClusterCommand {
             ClusterCommand::Config(Config::Parameters(command)) => command.run(globals),
             ClusterCommand::Config(Config::Check(command)) => command.run(globals),
             ClusterCommand::Node(command) => command.run(globals, service),
-            ClusterCommand::Status(command) => command.run(globals, None),
+            ClusterCommand::Status(command) => command.run(globals, status::Service::Other),
             ClusterCommand::Member(command) => command.run(globals),
             ClusterCommand::Client(command) => command.run(globals, Encoding::Bytes),
             ClusterCommand::Proposal(command) => command.run(globals),
@@ -211,7 +212,7 @@ pub fn run_store() -> ExitCode {
     let (command, globals) = parse(store_definition());
     let result = match command {
         StoreCommand::Cluster(ClusterCommand::Status(command)) => {
-            command.run(&globals, Some(KvOperation::Size.to_bytes().into()))
+            command.run(&globals, status::Service::Store)
         }
         StoreCommand::Cluster(ClusterCommand::Ledger(command)) => {
             command.run(&globals, Arc::new(KeyValue), Encoding::Store)

@@ -27,5 +27,6 @@ pub use executor::{
     Agreed, BatchOutcome, ExecutedItem, Executor, ItemOutcome, OperationReply, RestoreStateError,
 };
 pub use governance::entries::changes_after;
+pub use governance::open_proposals;
 pub use governance::staleness::basis_of;
 pub use next_epoch::NextEpoch;

@@ -139,7 +139,7 @@ impl NextEpoch {
     }
 
     /// The members of the next epoch.
-    pub(crate) fn members(&self) -> List<NextMember> {
+    pub fn members(&self) -> List<NextMember> {
         self.members.iter().map(Planned::summary).collect()
     }
 

@@ -137,6 +137,10 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[doc(hidden)]
     pub waits: Vec<WaitStatus>,
+    /// The proposals that wait for approvals. The list may be a second old. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
+    pub open_proposals: Vec<OpenProposal>,
     /// Number of items in memory, by kind.
     #[doc(hidden)]
     pub memory: MemoryStatus,
@@ -254,6 +258,18 @@ pub struct ChangeStatus {
     pub missing_keys: Vec<u16>,
     /// The last sequence number of the current epoch, once it is known.
     pub end: Option<u64>,
+}
+
+/// A proposal that waits for approvals.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct OpenProposal {
+    /// Its id, such as `acme/7`.
+    pub id: String,
+    /// The parties that have neither approved nor declined it.
+    pub waits_for: Vec<String>,
+    /// Whether the party that owns the reporting replica is one of them.
+    #[serde(skip)]
+    pub waits_for_owner: bool,
 }
 
 /// The state of a replica at a checkpoint.

@@ -48,6 +48,7 @@
 // | `incidents` | keeps evidence and divergences until an operator dismisses them |
 // | `monitor` | derives metrics and log lines from the events |
 // | `waits` | remembers whose requests have waited under which primary |
+// | `proposals` | finds the proposals that wait for approvals |
 // | `progress` | measures how far each peer is behind |
 // | `recorder` | records protocol steps while a console asks for them |
 // | `file_limit` | keeps connections from using up the file descriptors |
@@ -74,6 +75,7 @@ mod metrics;
 mod monitor;
 mod platform;
 mod progress;
+mod proposals;
 mod recorder;
 mod report;
 mod running;

@@ -41,6 +41,11 @@ struct PeerLabel {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct ProposalLabel {
+    proposal: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct FromLabel {
     from: String,
 }
@@ -263,6 +268,8 @@ metrics! {
     is_split: Gauge,
     /// 1 while the replica fetches a state from its peers
     in_state_transfer: Gauge,
+    /// 1 for each open proposal that this replica's party has neither approved nor declined
+    proposal_waiting: Family<ProposalLabel, Gauge>,
     /// Peers that this replica is connected to
     connected_peers: Gauge,
     /// 1 if this replica is connected to this other member, and 0 if not
@@ -451,6 +458,11 @@ impl Metrics {
             let labels = WaitLabels { primary: wait.primary.into(), party: wait.party.clone() };
             self.longest_wait_seconds.get_or_create(&labels).set(wait.longest_ms as f64 / 1e3);
             self.ended_views.get_or_create(&labels).set(signed(wait.ended_views));
+        }
+        self.proposal_waiting.clear();
+        for open in status.open_proposals.iter().filter(|open| open.waits_for_owner) {
+            let label = ProposalLabel { proposal: open.id.clone() };
+            self.proposal_waiting.get_or_create(&label).set(1);
         }
         for (name, value) in &status.service {
             self.service.get_or_create(&NameLabel { name: name.clone() }).set(signed(*value));

@@ -4,6 +4,7 @@
 use super::causes::describe_view_change;
 use super::metrics::{Metrics, Phase, Sender};
 use super::progress::{Position, Progress};
+use super::proposals::Proposals;
 use super::waits::Waits;
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
 use quorate_message::node_status::{NodeStatus, ViewChangeStatus};
@@ -52,6 +53,7 @@ pub(super) struct Monitor {
     progress: Progress,
     latest_syncs: VecDeque<Span>,
     pub(super) waits: Waits,
+    pub(super) proposals: Proposals,
 }
 
 impl Monitor {
@@ -67,6 +69,7 @@ impl Monitor {
             progress: Default::default(),
             latest_syncs: Default::default(),
             waits: Default::default(),
+            proposals: Default::default(),
         }
     }
 

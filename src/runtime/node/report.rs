@@ -115,6 +115,7 @@ impl StatusSources<'_> {
             floods: self.endpoint.floods().recent(),
             waits: self.monitor.waits.sample(now, replica, &peers),
             peers,
+            open_proposals: self.monitor.proposals.sample(clocks, replica),
             memory: memory_status(replica),
             service: service_statistics(replica),
             // Only a client that has authenticated learns of other clients: see `answer`.

@@ -1,6 +1,6 @@
 //! Injects faults, and checks what `quorate status`, `/readyz`, the metrics and the gateway report.
 
-use crate::support::{Cluster, connect, frequent_checkpoints, quorate, until, within};
+use crate::support::{Cluster, connect, expect_exit, frequent_checkpoints, quorate, until, within};
 use quorate_config::{Layout, ports};
 use quorate_core::types::ReplicaId;
 use quorate_message::Parameters;
@@ -9,7 +9,7 @@ use quorate_net::{ConnectionLimits, Endpoint};
 use quorate_node::NodeBuilder;
 use quorate_node::internal::ReplicaConfig;
 use quorate_testkit::internal::admin;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -326,4 +326,40 @@ async fn replica_raises_an_alarm_if_a_copy_of_its_key_claims_a_lost_disk() {
     wait_for_status(&cluster.layout, |status| status["members"][2]["problem"] == "impersonated")
         .await;
     assert!([0, 1, 3].iter().all(|id| !has_alarm(&cluster.node(*id).status())));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parties_learn_that_a_proposal_or_a_change_request_waits_for_them() {
+    let parties = quorate_testkit::Cluster::builder().parties(["acme", "bolt", "cora", "dune"]);
+    let cluster = parties.start().await.expect("a cluster");
+    cluster.require_consent("deal/", ["acme", "bolt"], 2).await.expect("a policy");
+    let layout = cluster.layout();
+    let run = |party: &str, line: &str| {
+        let line = format!("{line} --config config/client-{party}.toml --timeout 300s");
+        block_in_place(|| expect_exit(layout, 0, &line))
+    };
+    let is_alerted = |replica: u16| {
+        let address =
+            ReplicaConfig::load(&layout.replicas[usize::from(replica)]).expect("valid").admin;
+        let (_, page) = block_in_place(|| admin::get(address, "/metrics")).expect("the metrics");
+        page.contains("quorate_proposal_waiting{proposal=\"bolt/1\"} 1\n")
+    };
+
+    run("acme", "consent request --put deal/fee 120");
+    run("bolt", "policy set names/ owned --admin-key keys/admin-bolt.key");
+    run("dune", "proposal withdraw bolt/1 --admin-key keys/admin-dune.key");
+    let open = json!([{ "id": "bolt/1", "waits_for": ["acme", "cora"] }]);
+    let status = wait_for_status(layout, |status| {
+        status["open_proposals"] == open && status["open_change_requests"] != json!([])
+    })
+    .await;
+    assert_eq!(status["open_change_requests"][0]["waits_for"], json!(["bolt"]));
+    let alerted = || [0, 1, 2, 3].map(is_alerted);
+    until("alerts for acme and cora", async || alerted() == [true, false, true, false]).await;
+
+    // Another policy for the prefix makes the proposal stale.
+    cluster.set_policy("names/", quorate_testkit::Policy::WriteOnce).await.expect("a policy");
+    wait_for_status(layout, |status| status["open_proposals"] == json!([])).await;
+    until("no alerts", async || alerted() == [false; 4]).await;
+    cluster.shutdown().await.expect("a regular end");
 }

@@ -74,6 +74,8 @@ mod metrics {
         let mut missing = named(None);
         // It has no series until a request waits, as in `byzantine::hostile_party`.
         missing.retain(|name| name != "quorate_longest_wait_seconds");
+        // Likewise, `operation::health` has the test with a waiting proposal.
+        missing.retain(|name| name != "quorate_proposal_waiting");
         until("a replica exports all metrics", async || {
             remove_exported(&mut missing, cluster.node(1).admin_address());
             missing.is_empty()

@@ -7,9 +7,12 @@ use crate::output::Reader;
 use crate::{Exit, Failure};
 use clap::Args;
 use quorate_admin::health::{Checkup, HealthVerdict, Observer};
+use quorate_admin::store_output::ListedRequest;
+use quorate_client::{ChangeRequest, Client, KeyValueClient, RequestStatus};
 use quorate_core::types::Span;
-use quorate_core::wire::Blob;
+use quorate_kv::KvOperation;
 use quorate_message::node_status::MAX_REQUEST_WAIT;
+use serde::Serialize;
 use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
@@ -22,7 +25,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// Sends a test request that is ordered like a write but changes no data, and then queries every
 /// replica. The cluster is available if it executes the request within 5 seconds. The output
-/// separates verified data from data that the replicas merely report.
+/// separates verified data from data that the replicas merely report. It also lists the proposals
+/// and change requests that wait for a decision.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate status
@@ -40,6 +44,20 @@ pub struct ShowStatus {
     every: Duration,
 }
 
+/// What the cluster replicates.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Service {
+    Store,
+    Other,
+}
+
+#[derive(Serialize)]
+struct StatusJson<'a> {
+    #[serde(flatten)]
+    checkup: &'a Checkup,
+    open_change_requests: Vec<ListedRequest>,
+}
+
 /// Minimum pause between two queries of all replicas.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -52,9 +70,9 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 }
 
 impl ShowStatus {
-    /// Runs the command. `query` is a read-only operation of the service, whose results are
-    /// compared.
-    pub fn run(&self, globals: &Globals, query: Option<Blob>) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals, service: Service) -> Result<(), Failure> {
+        // The replicas' results for this read are compared, in order to find a liar.
+        let query = (service == Service::Store).then(|| KvOperation::Size.to_bytes().into());
         let timeout = globals.timeout().unwrap_or(DEFAULT_TIMEOUT);
         let observer = Observer::new(globals.client_builder()?, timeout)?;
         let probe_timeout = globals.timeout().unwrap_or(MAX_REQUEST_WAIT).min(MAX_REQUEST_WAIT);
@@ -63,8 +81,15 @@ impl ShowStatus {
             let client = globals.client_builder()?.timeout(probe_timeout).connect().await?;
             loop {
                 let checkup = observer.check(&client, query.clone(), probe_timeout).await;
-                let text = format!("{clear}{}", text::describe(&checkup));
-                match globals.output().stream(&text, &checkup)? {
+                let requests = if service == Service::Store && checkup.health.is_available() {
+                    open_change_requests(&client, probe_timeout).await
+                } else {
+                    Vec::new()
+                };
+                let text = format!("{clear}{}", text::describe(&checkup, &requests));
+                let open_change_requests = requests.iter().map(ListedRequest::new).collect();
+                let json = StatusJson { checkup: &checkup, open_change_requests };
+                match globals.output().stream(&text, &json)? {
                     _ if !self.watch => return require_available(&checkup),
                     Reader::Closed => return Ok(()),
                     Reader::Open => tokio::time::sleep(self.every).await,
@@ -72,6 +97,17 @@ impl ShowStatus {
             }
         })
     }
+}
+
+/// The open change requests that this client may read. They have no bearing on the cluster's health,
+/// so a failure to list them does not fail the command.
+async fn open_change_requests(client: &Client, timeout: Duration) -> Vec<ChangeRequest> {
+    let store = KeyValueClient::new(client.clone());
+    let Ok(Ok(mut requests)) = tokio::time::timeout(timeout, store.change_requests()).await else {
+        return Vec::new();
+    };
+    requests.retain(|request| request.status == RequestStatus::Open);
+    requests
 }
 
 fn require_available(Checkup { health, .. }: &Checkup) -> Result<(), Failure> {

@@ -2,11 +2,18 @@
 
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::health::{Checkup, Health, Replicas, Row, rounded_span};
-use quorate_admin::store_output::{display_bytes, quote_truncated};
+use quorate_admin::store_output::{describe_awaited, display_bytes, quote_truncated};
+use quorate_client::ChangeRequest;
 
 const MAX_COLUMNS: usize = 100;
 
-pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
+/// One party can open many proposals or change requests, which must not push the health out of sight.
+const MAX_LISTED: usize = 5;
+
+pub fn describe(
+    Checkup { cluster, health, probe_ms, .. }: &Checkup,
+    requests: &[ChangeRequest],
+) -> String {
     let replicas = &health.replicas;
     let mut text = format!("Cluster {}: {}\n", cluster.0.short(), health.headline());
     for cause in &health.causes {
@@ -40,7 +47,18 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
     let silent = health.rows.iter().filter_map(|row| describe_silence(row, replicas)).collect();
     let view_changes =
         health.rows.iter().filter_map(|row| describe_view_change(row, replicas)).collect();
+    let proposals =
+        shortened(health.open_proposals.iter().map(|proposal| {
+            format!("{} waits for {}", proposal.id, proposal.waits_for.join(", "))
+        }));
+    let requests = shortened(
+        requests
+            .iter()
+            .map(|request| format!("{} waits for {}", request.number, describe_awaited(request))),
+    );
     let sections = [
+        ("Open proposals; see 'quorate proposal list':", &proposals),
+        ("Open change requests; see 'quorate consent list':", &requests),
         ("Last seen:", &silent),
         ("Last view change, in this epoch or an earlier one:", &view_changes),
         ("Change in progress:", &health.change),
@@ -54,6 +72,12 @@ pub fn describe(Checkup { cluster, health, probe_ms, .. }: &Checkup) -> String {
         }
     }
     text
+}
+
+fn shortened(lines: impl ExactSizeIterator<Item = String>) -> Vec<String> {
+    let omitted = lines.len().saturating_sub(MAX_LISTED);
+    let rest = (omitted > 0).then(|| format!("and {omitted} more"));
+    lines.take(MAX_LISTED).chain(rest).collect()
 }
 
 /// Breaks an item of a list into lines. A quoted command stays on one line, so that it can be copied.

@@ -18,6 +18,7 @@ mod observer;
 mod outages;
 mod outdated;
 mod problem;
+mod proposals;
 mod replicas;
 mod report;
 mod row;
@@ -44,7 +45,9 @@ use crate::evidence::Accused;
 use quorate_client::internal::{ClockOffset, Responses, is_refused};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Committee, ReplicaId, Span};
-use quorate_message::node_status::{ChangeStatus, ClientsStatus, NodeStatus, highest_credible};
+use quorate_message::node_status::{
+    ChangeStatus, ClientsStatus, NodeStatus, OpenProposal, highest_credible,
+};
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_session::WrongAnswers;
 use runbook::Runbook;
@@ -103,6 +106,7 @@ pub struct Health {
     pub waits: Vec<ConfirmedWait>,
     /// The change of members or parameters in progress; empty if there is none.
     pub change: Vec<String>,
+    pub open_proposals: Vec<OpenProposal>,
     /// Numbers about the service's data, which at least one correct replica has reached.
     pub service: BTreeMap<String, u64>,
     /// What each replica waits for; empty if the cluster is available and a quorum participates.
@@ -175,6 +179,7 @@ impl Health {
             outdated_clients,
             advice: advice::advise(&rows, &causes, verdict, committee),
             change: describe_change(&observed.answers, committee, &replicas),
+            open_proposals: proposals::confirm(&observed.answers, committee),
             spare_replicas: tolerance::count_spare_replicas(
                 &rows,
                 committee,

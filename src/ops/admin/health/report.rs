@@ -3,7 +3,7 @@
 use super::{Checkup, ConfirmedWait, HealthVerdict, OutdatedClients, Replicas, Row};
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, ReplicaId};
-use quorate_message::node_status::{ClientsStatus, NodeStatus};
+use quorate_message::node_status::{ClientsStatus, NodeStatus, OpenProposal};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 
@@ -19,6 +19,7 @@ struct CheckupJson<'a> {
     replicas: usize,
     quorum: usize,
     changes: &'a [String],
+    open_proposals: &'a [OpenProposal],
     clients: Option<&'a ClientsStatus>,
     outdated_clients: &'a OutdatedClients,
     service: &'a BTreeMap<String, u64>,
@@ -83,6 +84,7 @@ impl Serialize for Checkup {
             replicas: health.committee.size(),
             quorum: health.committee.quorum(),
             changes: &health.change,
+            open_proposals: &health.open_proposals,
             clients: health.clients(),
             outdated_clients: &health.outdated_clients,
             service: &health.service,

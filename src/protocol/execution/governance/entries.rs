@@ -37,8 +37,25 @@ pub(super) fn decode<T: Wire>(value: &Blob) -> T {
     wire::decode(value, wire::MAX_BYTES).expect("only this module writes these entries")
 }
 
-pub(super) fn load<T: Wire>(registry: &Registry<'_>, name: &str) -> Option<T> {
-    registry.system(name.as_bytes()).map(|value| decode(&value))
+/// Where entries are read: in the draft of a command, or in a state between two batches.
+pub(super) trait Entries {
+    fn entry(&self, name: &str) -> Option<Blob>;
+}
+
+impl Entries for Registry<'_> {
+    fn entry(&self, name: &str) -> Option<Blob> {
+        self.system(name.as_bytes())
+    }
+}
+
+impl Entries for State {
+    fn entry(&self, name: &str) -> Option<Blob> {
+        self.system(name.as_bytes())
+    }
+}
+
+pub(super) fn load<T: Wire>(entries: &impl Entries, name: &str) -> Option<T> {
+    entries.entry(name).map(|value| decode(&value))
 }
 
 pub(super) fn store(registry: &mut Registry<'_>, name: &str, value: &impl Encode) {
@@ -53,8 +70,8 @@ pub(crate) fn begin(registry: &mut Registry<'_>, admins: &Admins) {
     }
 }
 
-pub(super) fn admins(registry: &Registry<'_>) -> Admins {
-    load(registry, ADMINS).unwrap_or_default()
+pub(super) fn admins(entries: &impl Entries) -> Admins {
+    load(entries, ADMINS).unwrap_or_default()
 }
 
 pub(super) fn set_admins(registry: &mut Registry<'_>, admins: &Admins) {
@@ -82,8 +99,8 @@ pub(super) struct Author {
 impl Author {
     pub(super) const NEW: Author = Author { next_serial: 1, paid_until: Timestamp(0) };
 
-    pub(super) fn load(registry: &Registry<'_>, admin: &Name) -> Author {
-        load(registry, &author_entry(admin)).unwrap_or(Author::NEW)
+    pub(super) fn load(entries: &impl Entries, admin: &Name) -> Author {
+        load(entries, &author_entry(admin)).unwrap_or(Author::NEW)
     }
 
     pub(super) fn store(&self, registry: &mut Registry<'_>, admin: &Name) {
@@ -113,8 +130,8 @@ fn proposal_entry(id: &ProposalId) -> String {
 }
 
 impl StoredProposal {
-    pub(super) fn load(registry: &Registry<'_>, id: &ProposalId) -> Option<StoredProposal> {
-        let stored: StoredProposal = load(registry, &proposal_entry(id))?;
+    pub(super) fn load(entries: &impl Entries, id: &ProposalId) -> Option<StoredProposal> {
+        let stored: StoredProposal = load(entries, &proposal_entry(id))?;
         (stored.signed.proposal.id == *id).then_some(stored)
     }
 

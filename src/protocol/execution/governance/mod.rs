@@ -23,10 +23,10 @@ pub(crate) mod staleness;
 
 use crate::next_epoch::NextEpoch;
 use changes::Draft;
-use entries::{Author, StoredProposal};
+use entries::{Author, Entries, StoredProposal};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest};
+use quorate_core::types::{ClientId, Digest, Timestamp};
 use quorate_core::wire::{self, List};
 use quorate_message::proposal::{KEPT_PROPOSALS, MAX_LIFETIME};
 use quorate_message::{
@@ -34,10 +34,50 @@ use quorate_message::{
     CommandRefusal, CommandResult, Configuration, Overview, ProposalId, ProposalStanding,
     ProposalStatus, Response, SignedProposal,
 };
-use quorate_state::{ClientRecord, Owner, Registry};
+use quorate_state::{ClientRecord, Owner, Registry, State};
 
 /// Serial numbers that a proposal may skip (GV-3). Without a limit, one signature could use up all.
 const MAX_SKIPPED_SERIALS: u64 = 1_000;
+
+/// The proposals that wait for approvals at this time, with their votes.
+pub fn open_proposals(state: &State, time: Timestamp) -> Vec<SignedProposal> {
+    let mut open = Vec::new();
+    for proposer in entries::admins(state).names {
+        let next_serial = Author::load(state, &proposer).next_serial;
+        for serial in next_serial.saturating_sub(KEPT_PROPOSALS)..next_serial {
+            let id = ProposalId { proposer: proposer.clone(), serial };
+            if let Some(StoredProposal { signed, status: ProposalStatus::Open }) =
+                find_proposal(state, &id, time)
+            {
+                open.push(signed);
+            }
+        }
+    }
+    open
+}
+
+/// A stored proposal with its status at this time (GV-3).
+fn find_proposal(
+    entries: &impl Entries,
+    id: &ProposalId,
+    time: Timestamp,
+) -> Option<StoredProposal> {
+    // After skipped serial numbers, a slot may still hold a proposal that is no longer listed.
+    let next_serial = Author::load(entries, &id.proposer).next_serial;
+    if id.serial < next_serial.saturating_sub(KEPT_PROPOSALS) {
+        return None;
+    }
+    let mut stored = StoredProposal::load(entries, id)?;
+    let proposal = &stored.signed.proposal;
+    if stored.status.is_open() {
+        if proposal.expires <= time {
+            stored.status = ProposalStatus::Expired;
+        } else if let Err(staleness) = staleness::require_fresh(entries, proposal) {
+            stored.status = ProposalStatus::Stale(staleness);
+        }
+    }
+    Some(stored)
+}
 
 /// Everything that a command reads and changes.
 pub(crate) struct Governance<'a, 'tree> {
@@ -113,23 +153,8 @@ impl Governance<'_, '_> {
         }
     }
 
-    /// A stored proposal with its current status (GV-3).
     fn find(&self, id: &ProposalId) -> Option<StoredProposal> {
-        // After skipped serial numbers, a slot may still hold a proposal that is no longer listed.
-        let next_serial = Author::load(self.registry, &id.proposer).next_serial;
-        if id.serial < next_serial.saturating_sub(KEPT_PROPOSALS) {
-            return None;
-        }
-        let mut stored = StoredProposal::load(self.registry, id)?;
-        let proposal = &stored.signed.proposal;
-        if stored.status.is_open() {
-            if proposal.expires <= self.registry.moment().time {
-                stored.status = ProposalStatus::Expired;
-            } else if let Err(staleness) = staleness::require_fresh(self.registry, proposal) {
-                stored.status = ProposalStatus::Stale(staleness);
-            }
-        }
-        Some(stored)
+        find_proposal(self.registry, id, self.registry.moment().time)
     }
 
     /// Uses up the proposal's serial number, and all lower ones of its proposer (GV-3).

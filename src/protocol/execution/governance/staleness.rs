@@ -11,7 +11,7 @@
 //! | `governance/basis` | the latest [`Basis`] |
 //! | `governance/history/SLOT` | one of the last entries |
 
-use super::entries::{decode, load, store};
+use super::entries::{Entries, load, store};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::Digest;
@@ -43,13 +43,13 @@ pub(crate) fn begin(registry: &mut Registry<'_>, cluster: &ClusterId) {
     append(registry, &Entry { basis: Basis::first(cluster), changed: List::default() });
 }
 
-pub(super) fn latest(registry: &Registry<'_>) -> Basis {
-    load(registry, LATEST).expect("the first state has a basis")
+pub(super) fn latest(entries: &impl Entries) -> Basis {
+    load(entries, LATEST).expect("the first state has a basis")
 }
 
 /// The basis of a proposal that is written for this state.
 pub fn basis_of(state: &State) -> Basis {
-    decode(&state.system(LATEST.as_bytes()).expect("the first state has a basis"))
+    latest(state)
 }
 
 /// Makes all proposals so far stale that depend on one of these subjects, also those that were
@@ -61,16 +61,16 @@ pub(crate) fn record(registry: &mut Registry<'_>, chain: Digest, changed: List<S
 
 /// Requires that nothing on which a proposal depends has changed after its basis.
 pub(super) fn require_fresh(
-    registry: &Registry<'_>,
+    entries: &impl Entries,
     proposal: &ChangeProposal,
 ) -> Result<(), Staleness> {
-    let entry_at = |position| load::<Entry>(registry, &entry_name(position));
+    let entry_at = |position| load::<Entry>(entries, &entry_name(position));
     let basis = proposal.basis;
     if entry_at(basis.position).is_none_or(|entry| entry.basis != basis) {
         return Err(Staleness::UnknownBasis);
     }
     let is_dependency = |changed: &Subject| proposal.depends_on(changed);
-    for position in basis.position + 1..=latest(registry).position {
+    for position in basis.position + 1..=latest(entries).position {
         let entry = entry_at(position).expect("the oldest entry is replaced first");
         if let Some(subject) = entry.changed.into_iter().find(is_dependency) {
             return Err(Staleness::Changed(subject));
