@@ -709,6 +709,7 @@ fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
     let set = |change: &str| processes.run(&["config", "set", change, "--admin-key", &admin_key]);
     let refused = set("protocol_version=9");
     assert_eq!(refused.status.code(), Some(1), "no program supports this version");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("does not know protocol version 9"));
     let forced = "config set protocol_version=9 --force --admin-key keys/admin-0.key";
     assert!(processes.expect(1, forced).contains("a quorum is enough"));
     for epoch in 1..=EPOCHS {

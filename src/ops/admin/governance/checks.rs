@@ -10,7 +10,9 @@ use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::node_status::NodeStatus;
 use quorate_message::proposal::MAX_LIFETIME;
-use quorate_message::{Admins, Change, ChangeProposal, Learner, NextMember, Overview, Parameters};
+use quorate_message::{
+    Admins, Change, ChangeProposal, Learner, NextMember, Overview, Parameters, version,
+};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -49,7 +51,10 @@ pub(super) fn admins_after(admins: &Admins, changes: &[Change]) -> (usize, u16) 
 pub(super) fn offline(proposal: &ChangeProposal, force: bool) -> Result<(), GovernanceError> {
     for change in &proposal.changes {
         match change {
-            Change::SetParameters { from, to } => require_safe_times(from, to)?,
+            Change::SetParameters { from, to } => {
+                require_safe_times(from, to)?;
+                require_known_version(from, to, force)?;
+            }
             Change::Admit { replica, .. } => require_own_name(&replica.name, proposal)?,
             _ => {}
         }
@@ -96,6 +101,20 @@ fn require_enough_members(
         return Ok(());
     }
     Err(RefusedError::TooFewMembers(left).into())
+}
+
+/// Refuses a switch to a version that this binary does not know. The cluster would execute it, and
+/// if no release has that version, no replica could ever start again.
+fn require_known_version(
+    current: &Parameters,
+    next: &Parameters,
+    force: bool,
+) -> Result<(), RefusedError> {
+    let is_switch = next.protocol_version != current.protocol_version;
+    if is_switch && next.protocol_version > version::LATEST && !force {
+        return Err(RefusedError::UnknownVersion(next.protocol_version));
+    }
+    Ok(())
 }
 
 /// Refuses times that could stop the cluster, or let one faulty replica end epoch after epoch.
@@ -195,10 +214,14 @@ async fn require_support(
         .map(|(id, _)| *id)
         .collect();
     let has_quorum = statuses.len() - outdated.len() >= survey.epoch().committee().quorum();
-    if !(outdated.is_empty() || (force && has_quorum)) {
-        return Err(RefusedError::OutdatedMembers { version, outdated }.into());
+    if outdated.is_empty() || (force && has_quorum) {
+        return Ok(());
     }
-    Ok(())
+    let (outdated, silent): (Vec<_>, Vec<_>) = outdated.iter().partition(|id| statuses[id].is_ok());
+    if outdated.is_empty() {
+        return Err(RefusedError::SilentMembers { version, silent }.into());
+    }
+    Err(RefusedError::OutdatedMembers { version, outdated }.into())
 }
 
 /// Returns how many of the planned members take part and stay, and the quorum after the changes.
@@ -243,4 +266,32 @@ async fn count_participants(
         overview.next.iter().filter(|next| !absent.contains(&next.member.id) && !moves(next));
     let quorum = u16::try_from(size).ok().and_then(Committee::new).map_or(0, Committee::quorum);
     (staying.filter(takes_part).count(), quorum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::types::{Digest, Timestamp};
+    use quorate_message::{Basis, ProposalId};
+
+    fn change_of_version(from: u16, to: u16) -> ChangeProposal {
+        let with = |protocol_version| Parameters { protocol_version, ..Parameters::default() };
+        ChangeProposal {
+            id: ProposalId { proposer: "dune".parse().expect("a name"), serial: 1 },
+            expires: Timestamp(0),
+            admins: Admins::default(),
+            basis: Basis { position: 0, chain: Digest::of(b"") },
+            changes: vec![Change::SetParameters { from: with(from), to: with(to) }].into(),
+        }
+    }
+
+    #[test]
+    fn approver_without_a_connection_refuses_a_version_that_its_binary_lacks() {
+        let latest = version::LATEST;
+        assert!(offline(&change_of_version(latest - 1, latest), false).is_ok());
+        let refusal = offline(&change_of_version(latest, latest + 1), false);
+        assert!(matches!(refusal, Err(GovernanceError::Refused(RefusedError::UnknownVersion(_)))));
+        // An old binary may still approve other parameters after a switch (EP-22).
+        assert!(offline(&change_of_version(latest + 1, latest + 1), false).is_ok());
+    }
 }

@@ -142,6 +142,17 @@ pub enum RefusedError {
     )]
     OutdatedMembers { version: u16, outdated: Vec<ReplicaId> },
     #[error(
+        "replica {} did not say in time whether it supports protocol version {version}: check \
+         'quorate status', or pass a longer --timeout; with --force, a quorum is enough",
+        Vec::from_iter(silent.iter().map(ToString::to_string)).join(", ")
+    )]
+    SilentMembers { version: u16, silent: Vec<ReplicaId> },
+    #[error(
+        "this binary does not know protocol version {0}, and if no release has it, the switch would \
+         stop the cluster for ever: use the binary of the release that the replicas run"
+    )]
+    UnknownVersion(u16),
+    #[error(
         "the cluster keeps only your last {KEPT_PROPOSALS} proposals, and {0} is still open: \
          withdraw it, or use --force to drop it"
     )]
