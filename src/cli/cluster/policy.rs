@@ -1,7 +1,7 @@
 //! `quorate policy`: protects prefixes from any single party.
 
 use super::amend::{DeleteKeys, ReassignKeys};
-use super::proposing::Proposing;
+use super::proposing::{Proposing, query_overview};
 use crate::Failure;
 use crate::globals::Globals;
 use clap::{Args, Subcommand, ValueEnum};
@@ -136,7 +136,9 @@ impl Command {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         match self {
             Command::List => {
-                let policies = query_policies(globals)?.iter().map(ListedPolicy::new).collect();
+                let parties = query_overview(globals)?.admins.names;
+                let policies = query_policies(globals)?;
+                let policies = policies.iter().map(|set| PolicyRow::new(set, &parties)).collect();
                 globals.output().show(&PolicyList { policies })
             }
             Command::Set(command) => command.run(globals),
@@ -246,7 +248,31 @@ fn require_empty(
 
 #[derive(Serialize)]
 struct PolicyList {
-    policies: Vec<ListedPolicy>,
+    policies: Vec<PolicyRow>,
+}
+
+#[derive(Serialize)]
+struct PolicyRow {
+    #[serde(flatten)]
+    policy: ListedPolicy,
+    /// The parties that the policy names, but that have left the cluster.
+    removed_parties: Vec<Name>,
+}
+
+impl PolicyRow {
+    fn new(protection: &Protection, current_parties: &[Name]) -> PolicyRow {
+        let mut removed_parties = protection.policy.parties().to_vec();
+        removed_parties.retain(|party| !current_parties.contains(party));
+        PolicyRow { policy: ListedPolicy::new(protection), removed_parties }
+    }
+
+    fn cells(&self) -> [String; 2] {
+        let [prefix, mut policy] = self.policy.text.clone();
+        for party in &self.removed_parties {
+            policy += &format!("; {party} has left");
+        }
+        [prefix, policy]
+    }
 }
 
 impl fmt::Display for PolicyList {
@@ -256,7 +282,7 @@ impl fmt::Display for PolicyList {
         }
         let mut table = Table::new();
         table.load_style(NOTHING).set_header(["PREFIX", "POLICY"]);
-        table.add_rows(self.policies.iter().map(|policy| &policy.text));
+        table.add_rows(self.policies.iter().map(PolicyRow::cells));
         writeln!(out, "{table}")
     }
 }

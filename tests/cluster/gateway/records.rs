@@ -114,6 +114,10 @@ fn parties_change_a_record_only_together() {
     let removal =
         processes.expect(0, &format!("party remove bolt --keep-replicas --save removal {KEY}"));
     assert_has(&removal, &["admin-0  4", "nor that policy can ever change"]);
+    assert_has(
+        &removal,
+        &["bolt can no longer consent, but is still named in the policies of \"deal/\""],
+    );
     let lift = processes.expect(0, &format!("policy lift deal/ {KEY}"));
     assert_has(&lift, &["LIFTS", "must include the consent of 2 of admin-0, bolt", "Open."]);
     processes.expect(1, "del deal/ --prefix");

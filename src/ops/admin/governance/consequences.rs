@@ -195,6 +195,7 @@ impl Powers {
         let mut warnings = self.describe_dominance();
         warnings.extend(self.describe_large_quotas(tolerated_faults));
         warnings.extend(self.describe_frozen_prefixes());
+        warnings.extend(self.describe_policies_of_removed_parties());
         for Protection { prefix, policy, .. } in self.policies() {
             warnings.extend(warnings::of_single_party(prefix, policy, &self.parties));
         }
@@ -278,6 +279,23 @@ impl Powers {
             "{who} can fill {taken}% of the store, and so stop the writes of others before they reach their \
              quota: set party_percent to at most {safe_percent}"
         ))
+    }
+
+    /// A policy keeps the name of a party that leaves, and does not admit the party's successor.
+    fn describe_policies_of_removed_parties(&self) -> impl Iterator<Item = String> {
+        let mut prefixes: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
+        for Protection { prefix, policy, .. } in self.policies() {
+            for party in policy.parties().iter().filter(|party| !self.parties.contains(party)) {
+                prefixes.entry(party).or_default().push(warnings::short_prefix(prefix));
+            }
+        }
+        prefixes.into_iter().map(|(party, prefixes)| {
+            format!(
+                "{party} can no longer consent, but is still named in the policies of {}. No other party \
+                 takes its place by itself: propose each of these policies again, with 'quorate policy set'",
+                prefixes.join(", ")
+            )
+        })
     }
 
     fn describe_frozen_prefixes(&self) -> impl Iterator<Item = String> {
