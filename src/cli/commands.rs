@@ -128,10 +128,21 @@ pub fn binary_name() -> &'static str {
     SERVICE_BINARY.get().map_or("quorate", String::as_str)
 }
 
+/// Where our systemd units expect the configuration, and the only data directory that they may write.
+const PACKAGED_DIRECTORY: &str = "/etc/quorate";
+const PACKAGED_DATA: &str = "/var/lib/quorate";
+
+/// The data directory for a replica whose files are in this directory, unless it is the usual one.
+pub fn packaged_data(directory: &Path) -> Option<String> {
+    // The directory may not exist yet.
+    let resolved = directory.canonicalize().or_else(|_| std::path::absolute(directory)).ok()?;
+    (resolved == Path::new(PACKAGED_DIRECTORY)).then(|| PACKAGED_DATA.to_owned())
+}
+
 /// The command that starts a replica. Only root can read the keys of the packaged one, which must
 /// not run as root.
 pub fn start_command(config: &str) -> String {
-    let packaged = Path::new("/etc/quorate/config/replica.toml");
+    let packaged = Path::new(PACKAGED_DIRECTORY).join("config/replica.toml");
     if std::fs::canonicalize(config).is_ok_and(|path| path == packaged) {
         return "systemctl enable --now quorate".to_owned();
     }

@@ -2,7 +2,7 @@
 
 use super::proposing::{Proposing, query_overview};
 use super::request_files::{Fingerprint, NewRequest, require_writable};
-use crate::commands::start_command;
+use crate::commands::{packaged_data, start_command};
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
@@ -88,7 +88,8 @@ pub struct New {
     /// Admin port for metrics and health checks, on loopback only
     #[arg(long, value_name = "PORT", default_value_t = 7200)]
     admin_port: u16,
-    /// Data directory of the replica [default: DIR/data/replica]
+    /// Data directory of the replica [default: /var/lib/quorate if DIR is /etc/quorate, and
+    /// otherwise DIR/data/replica]
     #[arg(long, value_name = "DIR", value_parser = files::absolute)]
     data: Option<String>,
 }
@@ -139,6 +140,7 @@ impl New {
         }
         let file = format!("replica-{id}.member");
         require_writable(&file)?;
+        let data = data.or_else(|| packaged_data(&dir));
         let (config, request) =
             init_replica(&dir, &cluster, id, &address, admin_port, data.as_deref())
                 .map_err(Failure::local)?;

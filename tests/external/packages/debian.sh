@@ -40,7 +40,7 @@ create_parties() {
     done
 }
 start_parties() {
-    prints "systemctl enable" as_operator "quorate party join out/cluster.toml --dir . --data /var/lib/quorate"
+    prints "systemctl enable" as_operator "quorate party join out/cluster.toml --dir ."
     for id in 1 2 3; do
         party=$directory/${others[id - 1]}
         "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" "$@" >/dev/null

@@ -1,7 +1,7 @@
 //! `quorate party join`: checks the cluster file, and writes a party's configuration.
 
 use crate::audit::restore::show_progress;
-use crate::commands::start_command;
+use crate::commands::{packaged_data, start_command};
 use crate::globals::Globals;
 use crate::{Failure, binary_name};
 use clap::Args;
@@ -28,7 +28,8 @@ pub struct Join {
     /// The directory that was given to 'quorate party new'
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Data directory of the replica [default: DIR/data/replica]
+    /// Data directory of the replica [default: /var/lib/quorate if DIR is /etc/quorate, and
+    /// otherwise DIR/data/replica]
     #[arg(long, value_name = "DIR", value_parser = crate::files::absolute)]
     data: Option<String>,
     /// Admin port for metrics and health checks, on loopback only
@@ -59,10 +60,11 @@ struct JoinedParty {
 
 impl Join {
     pub fn run(self, globals: &Globals, service: &dyn RawService) -> Result<(), Failure> {
+        let data = self.data.or_else(|| packaged_data(&self.dir));
         let options = JoinOptions {
             cluster: &self.cluster,
             directory: &self.dir,
-            data: self.data.as_deref(),
+            data: data.as_deref(),
             admin_port: self.admin_port,
             admitted: self.replica.zip(self.client),
             trusts_copy: self.trust_copy,
