@@ -9,14 +9,19 @@ use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::PublicFile;
 use quorate_admin::governance::members::{ListedReplica, Membership};
+use quorate_admin::store_output::display_bytes;
+use quorate_admin::upgrade::{CheckError, MatchedState, check_replica};
+use quorate_client::ConnectError;
+use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, init_replica};
 use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
 use quorate_message::address::is_address;
 use quorate_message::{CommandRefusal, ReplicaRequest};
 use std::path::PathBuf;
+use std::time::Duration;
 
-/// List, add, replace or remove the replicas of a running cluster
+/// List, add, replace, remove or verify the replicas of a cluster
 #[derive(Subcommand)]
 pub enum Command {
     /// List the members and any pending change
@@ -69,7 +74,25 @@ pub enum Command {
         #[command(flatten)]
         proposing: Proposing,
     },
+    /// Check that a replica computes the same state as the others, e.g. after its upgrade
+    ///
+    /// Sends requests that change no data, until the cluster reaches its next checkpoint. Succeeds
+    /// if the replica has computed that state itself, and has not diverged. It waits for five
+    /// minutes, unless you pass --timeout.
+    #[command(after_help = "Examples:
+  quorate member verify 2
+
+Exits with 4 if the replica has diverged, or if the cluster is split.")]
+    Verify {
+        /// ID of the replica
+        id: u16,
+    },
 }
+
+/// After a restart, a replica with a large state may need minutes to catch up.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(300);
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub struct New {
@@ -119,6 +142,7 @@ impl Command {
                 let text = format!("epoch {epoch}: {state}\n\n{}\n", table(&members));
                 globals.output().print(&text, &members)
             }
+            Command::Verify { id } => verify(globals, ReplicaId(id)),
             Command::New(command) => command.run(globals),
             Command::Add(new) => new.run(globals, None),
             Command::Replace { id, new } => new.run(globals, Some(ReplicaId(id))),
@@ -128,6 +152,37 @@ impl Command {
             Command::Move { id, address, proposing } => {
                 proposing.run(globals, |planner| planner.move_replica(ReplicaId(id), &address))
             }
+        }
+    }
+}
+
+fn verify(globals: &Globals, replica: ReplicaId) -> Result<(), Failure> {
+    let timeout = globals.timeout().unwrap_or(VERIFY_TIMEOUT);
+    let survey =
+        Survey::new(globals.client_builder()?, STATUS_TIMEOUT).map_err(ConnectError::from)?;
+    let matched = globals
+        .with_client(async |client| Ok(check_replica(client, &survey, replica, timeout).await?))?;
+    let MatchedState { version, checkpoint, fetched_checkpoint, .. } = &matched;
+    let version = display_bytes(version.as_bytes());
+    let mut text = format!(
+        "Replica {replica} (release {version}) has computed the same state as the others, at \
+         checkpoint {checkpoint}.\n"
+    );
+    if let Some(fetched) = fetched_checkpoint {
+        text +=
+            &format!("It fetched checkpoint {fetched}, and has executed only the later batches.\n");
+    }
+    globals.output().print(&text, &matched)
+}
+
+impl From<CheckError> for Failure {
+    fn from(error: CheckError) -> Failure {
+        match error {
+            CheckError::Client(error) => error.into(),
+            CheckError::NoMember(_) => Failure::usage(error),
+            CheckError::OldRelease(_) => Failure::refused(error),
+            CheckError::Timeout(_) => Failure::no_quorum(error),
+            CheckError::Diverged { .. } | CheckError::Split => Failure::not_verified(error),
         }
     }
 }

@@ -11,3 +11,4 @@ pub mod governance;
 pub mod health;
 pub mod leases;
 pub mod store_output;
+pub mod upgrade;

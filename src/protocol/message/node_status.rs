@@ -87,6 +87,10 @@ pub struct NodeStatus {
     /// The first checkpoint at which the replica's state differed, until an operator dismisses
     /// that.
     pub diverged_at: Option<u64>,
+    /// Absent in releases before 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub since_start: Option<SinceStart>,
     /// The replica's state at the checkpoint that waits for a quorum. After a change of release,
     /// it may have signed another one. Absent if it has none, or does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -258,6 +262,15 @@ pub struct ChangeStatus {
     pub missing_keys: Vec<u16>,
     /// The last sequence number of the current epoch, once it is known.
     pub end: Option<u64>,
+}
+
+/// What has happened to a replica's state since its process started.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SinceStart {
+    /// The latest checkpoint whose state it has fetched instead of computing it.
+    pub fetched: Option<u64>,
+    /// The first checkpoint at which its state differed, even if an operator has dismissed that.
+    pub diverged_at: Option<u64>,
 }
 
 /// A proposal that waits for approvals.

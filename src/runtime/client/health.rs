@@ -2,8 +2,8 @@
 
 use crate::abuse::Offences;
 use crate::task::Command;
-use crate::{Client, DisconnectedReplicas};
-use quorate_core::types::ClientId;
+use crate::{Client, DisconnectedReplicas, Error, ReadSource};
+use quorate_core::types::{ClientId, Seq};
 use quorate_message::ActiveEpoch;
 use quorate_net::PeerConnection;
 use quorate_session::WrongAnswers;
@@ -17,8 +17,16 @@ use tokio::sync::{oneshot, watch};
 /// The request takes the path of a write, but changes no data. It needs no rights, and works with
 /// any service.
 pub async fn probe(client: &Client, timeout: Duration) -> bool {
+    matches!(tokio::time::timeout(timeout, order_probe(client)).await, Ok(Ok(_)))
+}
+
+/// Sends the request of [`probe`], and returns the number of the batch that has executed it.
+pub async fn order_probe(client: &Client) -> Result<Seq, Error> {
     let empty_page = clients::query(ClientId(u32::MAX));
-    matches!(tokio::time::timeout(timeout, client.read_ordered(empty_page)).await, Ok(Ok(_)))
+    match client.read_ordered(empty_page).await?.how {
+        ReadSource::Ordered { seq } => Ok(seq),
+        _ => Err(Error::Unreadable),
+    }
 }
 
 /// The answers that have contradicted the agreed history since the client connected.

@@ -137,7 +137,7 @@ pub mod internal {
     pub use crate::abuse::{Offence, Offences};
     pub use crate::config::ClientConfig;
     pub use crate::health::{await_late_answers, current_epoch, offences, probe, wrong_answers};
-    pub use crate::health::{member_connections, missing_quorum, request_timeout};
+    pub use crate::health::{member_connections, missing_quorum, order_probe, request_timeout};
     pub use crate::known_epochs::{KnownEpochs, follow_epochs, learn_current_epoch};
     pub use crate::lease::QueueEntry;
     #[cfg(feature = "ledger")]

@@ -7,7 +7,7 @@ use super::progress::{Position, Progress};
 use super::proposals::Proposals;
 use super::waits::Waits;
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
-use quorate_message::node_status::{NodeStatus, ViewChangeStatus};
+use quorate_message::node_status::{NodeStatus, SinceStart, ViewChangeStatus};
 use quorate_message::{ActiveEpoch, Reject, VerifiedPeerMessage};
 use quorate_replica::{Input, Notice, Record, Replica, Split, ViewChangeReason};
 use std::collections::{BTreeMap, VecDeque};
@@ -54,6 +54,7 @@ pub(super) struct Monitor {
     latest_syncs: VecDeque<Span>,
     pub(super) waits: Waits,
     pub(super) proposals: Proposals,
+    pub(super) since_start: SinceStart,
 }
 
 impl Monitor {
@@ -70,6 +71,7 @@ impl Monitor {
             latest_syncs: Default::default(),
             waits: Default::default(),
             proposals: Default::default(),
+            since_start: Default::default(),
         }
     }
 
@@ -255,11 +257,14 @@ impl Monitor {
                      run with its keys; 'quorate evidence list' shows the messages"
                 );
             }
-            Notice::Diverged { seq, certified, own } => tracing::error!(
-                %seq, %certified, %own,
-                "the state of this replica differs from the one that a quorum certified: fetching \
-                 the certified state"
-            ),
+            Notice::Diverged { seq, certified, own } => {
+                self.since_start.diverged_at.get_or_insert(seq.0);
+                tracing::error!(
+                    %seq, %certified, %own,
+                    "the state of this replica differs from the one that a quorum certified: fetching \
+                     the certified state"
+                );
+            }
             Notice::WrongValue(stable) => tracing::error!(
                 %stable,
                 "a value in the state of this replica does not match its digest: fetching the \
@@ -269,7 +274,10 @@ impl Monitor {
                 tracing::info!(%seq, "started a state transfer");
                 self.metrics.state_transfers.inc();
             }
-            Notice::TransferDone(seq) => tracing::info!(%seq, "finished the state transfer"),
+            Notice::TransferDone(seq) => {
+                self.since_start.fetched = Some(seq.0);
+                tracing::info!(%seq, "finished the state transfer");
+            }
             Notice::TransferOvertaken(seq) => {
                 tracing::info!(%seq, "ended the state transfer: the missing batches have arrived");
             }

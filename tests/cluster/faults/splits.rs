@@ -28,6 +28,35 @@ async fn split_ends_when_a_killed_replica_goes_forward() {
     .await;
 }
 
+/// The policy is set before the upgrade, so only a comparison of the batches that the new release has
+/// executed again can find the difference.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let mut old = start_processes(&cluster, &[0, 1, 2, 3]);
+    assert!(old.expect(0, "member verify 2").contains("has computed the same state"));
+    old.expect(0, "policy set names/ write-once --admin-key keys/admin-0.key");
+    let executed = status_of(&old, 0).await.executed;
+    until("replica 3 has the policy", async || status_of(&old, 3).await.executed >= executed).await;
+
+    // After SIGKILL, the replica has saved no later state, so it must execute its log again.
+    old.kill(3);
+    let _new = start_new_release(&cluster, &[3]);
+    assert!(old.expect(4, "member verify 3").contains("Upgrade no further replica"));
+
+    // It then fetches the right state, and computes the later checkpoints like the others.
+    let client = cluster.client(1).await;
+    let diverged_at = status_of(&old, 3).await.diverged_at.expect("it has diverged");
+    until("a later checkpoint", async || {
+        client.put("after", "the divergence").await.expect("three replicas agree");
+        status_of(&old, 3).await.stable > diverged_at
+    })
+    .await;
+    old.expect(4, "member verify 3");
+    old.expect(0, "member verify 2");
+    old.expect(2, "member verify 9");
+}
+
 /// `repair` gets the processes of the old release, 0 and 1, and those of the new one, 2 and 3.
 async fn split_and_repair(repair: impl FnOnce(&mut Processes, &mut Processes)) {
     let cluster = Cluster::create_files(frequent_checkpoints());

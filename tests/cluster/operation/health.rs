@@ -332,7 +332,7 @@ async fn replica_raises_an_alarm_if_a_copy_of_its_key_claims_a_lost_disk() {
 async fn parties_learn_that_a_proposal_or_a_change_request_waits_for_them() {
     let parties = quorate_testkit::Cluster::builder().parties(["acme", "bolt", "cora", "dune"]);
     let cluster = parties.start().await.expect("a cluster");
-    cluster.require_consent("deal/", ["acme", "bolt"], 2).await.expect("a policy");
+    cluster.require_consent("deal/", 2, ["acme", "bolt"]).await.expect("a policy");
     let layout = cluster.layout();
     let run = |party: &str, line: &str| {
         let line = format!("{line} --config config/client-{party}.toml --timeout 300s");

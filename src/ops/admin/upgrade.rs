@@ -1,0 +1,147 @@
+//! Checks that a replica computes the same state as the others, usually after its upgrade.
+//!
+//! A replica that starts executes its latest batches again, by the rules of its new release, and
+//! nothing compares the results until the next checkpoint. A quiet cluster may not reach one for
+//! weeks. If all replicas were upgraded in that time, a faulty release could change results that
+//! have receipts, and nobody would notice. So we send requests until there is a checkpoint.
+
+use quorate_client::internal::{Survey, order_probe};
+use quorate_client::{Client, Error};
+use quorate_core::types::{ReplicaId, Seq};
+use quorate_message::node_status::NodeStatus;
+use serde::Serialize;
+use std::time::{Duration, Instant};
+
+/// The pause between two queries of a replica, while further requests would not help it.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A stable checkpoint whose state the replica has computed itself.
+#[derive(PartialEq, Eq, Debug, Serialize)]
+pub struct MatchedState {
+    pub replica: ReplicaId,
+    pub version: String,
+    pub checkpoint: u64,
+    /// The latest state that it has fetched since its start. It has executed only later batches.
+    pub fetched_checkpoint: Option<u64>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error("replica {0} is not a member: see 'quorate member list'")]
+    NoMember(ReplicaId),
+    #[error(
+        "the state of replica {replica} differed from that of the others at checkpoint {seq}. \
+         Upgrade no further replica, and go back to the previous release on this one. If the \
+         difference is from an earlier incident, dismiss it first: see \
+         docs/guides/runbooks.md#diverged-replica"
+    )]
+    Diverged { replica: ReplicaId, seq: u64 },
+    #[error(
+        "the replicas have computed different states, and none has a quorum. Restart no replica \
+         before you have read docs/guides/runbooks.md#split-cluster"
+    )]
+    Split,
+    #[error(
+        "replica {0} runs a release before 0.7, which does not report whether it has computed or \
+         fetched its state: run this command after you have upgraded that replica"
+    )]
+    OldRelease(ReplicaId),
+    #[error(
+        "replica {0} has not computed a stable checkpoint in time, so nothing is known about it: \
+         check 'quorate status', and repeat this command, if necessary with a longer --timeout"
+    )]
+    Timeout(ReplicaId),
+    #[error(transparent)]
+    Client(#[from] Error),
+}
+
+/// Drives the cluster to a checkpoint that covers every batch so far, and waits until the replica
+/// has computed it. This relies on the replica's own report, so it is no defence against a liar.
+pub async fn check_replica(
+    client: &Client,
+    survey: &Survey,
+    replica: ReplicaId,
+    timeout: Duration,
+) -> Result<MatchedState, CheckError> {
+    let deadline = Instant::now() + timeout;
+    let first = order_probe(client).await?;
+    let mut latest = first;
+    while Instant::now() < deadline {
+        let status = survey.statuses().await.remove(&replica);
+        let mut goal = latest;
+        if let Ok(status) = status.ok_or(CheckError::NoMember(replica))? {
+            if let Some(matched) = judge(&status, replica, first)? {
+                return Ok(matched);
+            }
+            // A fetched state proves nothing, so the replica must also reach the checkpoint after it.
+            let fetched = status.since_start.and_then(|since| since.fetched).unwrap_or(0);
+            goal = survey.epoch().checkpoint_from(first.max(Seq(fetched.min(latest.0)).next()));
+        }
+        if latest >= goal {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        while latest < goal && Instant::now() < deadline {
+            latest = order_probe(client).await?;
+        }
+    }
+    Err(CheckError::Timeout(replica))
+}
+
+/// None if the replica has not computed a stable checkpoint at or after `first` yet.
+fn judge(
+    status: &NodeStatus,
+    replica: ReplicaId,
+    first: Seq,
+) -> Result<Option<MatchedState>, CheckError> {
+    let since_start = status.since_start.ok_or(CheckError::OldRelease(replica))?;
+    // A restart must not hide a divergence, and neither must its dismissal.
+    if let Some(seq) = since_start.diverged_at.or(status.diverged_at) {
+        return Err(CheckError::Diverged { replica, seq });
+    }
+    if status.split.is_some() {
+        return Err(CheckError::Split);
+    }
+    // A checkpoint becomes stable at a replica only if its own state has the certified digest.
+    let is_computed = since_start.fetched.is_none_or(|fetched| fetched < status.stable);
+    let has_matched = is_computed && status.stable >= first.0 && !status.diverged;
+    Ok(has_matched.then(|| MatchedState {
+        replica,
+        version: status.version.clone(),
+        checkpoint: status.stable,
+        fetched_checkpoint: since_start.fetched,
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_message::node_status::status_with;
+    use serde_json::{Value, json};
+
+    fn judged(fields: Value) -> Result<Option<u64>, CheckError> {
+        let matched = judge(&status_with(0, &fields), ReplicaId(0), Seq(130))?;
+        Ok(matched.map(|matched| matched.checkpoint))
+    }
+
+    #[test]
+    fn only_a_later_checkpoint_that_the_replica_has_computed_counts() {
+        for (stable, fetched, expected) in [
+            (128, None, None),
+            (256, None, Some(256)),
+            (256, Some(256), None),
+            (384, Some(256), Some(384)),
+        ] {
+            let fields = json!({ "stable": stable, "since_start": { "fetched": fetched } });
+            assert_eq!(judged(fields).expect("no failure"), expected);
+        }
+    }
+
+    #[test]
+    fn divergence_counts_after_its_dismissal_and_after_a_restart() {
+        let dismissed = json!({ "stable": 384, "since_start": { "diverged_at": 256 } });
+        let restarted = json!({ "stable": 384, "since_start": {}, "diverged_at": 256 });
+        for fields in [dismissed, restarted] {
+            assert!(matches!(judged(fields), Err(CheckError::Diverged { seq: 256, .. })));
+        }
+    }
+}
