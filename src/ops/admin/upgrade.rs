@@ -64,35 +64,46 @@ pub async fn check_replica(
     timeout: Duration,
 ) -> Result<MatchedState, CheckError> {
     let deadline = Instant::now() + timeout;
+    let status_at = async |executed: Seq| loop {
+        let status = survey.statuses().await.remove(&replica);
+        if let Ok(status) = status.ok_or(CheckError::NoMember(replica))? {
+            require_sound(&status, replica)?;
+            if status.is_voting() && status.executed >= executed.0 {
+                return Ok(status);
+            }
+        }
+        if Instant::now() >= deadline {
+            return Err(CheckError::Timeout(replica));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+
+    // A replica that is behind at a checkpoint fetches that state, which would replace the one that
+    // we want to compare. So we send no request while the replica is starting, and let it catch up
+    // before the request that completes the checkpoint.
+    status_at(Seq::GENESIS).await?;
     let first = order_probe(client).await?;
     let mut latest = first;
     while Instant::now() < deadline {
-        let status = survey.statuses().await.remove(&replica);
-        let mut goal = latest;
-        if let Ok(status) = status.ok_or(CheckError::NoMember(replica))? {
-            if let Some(matched) = judge(&status, replica, first)? {
-                return Ok(matched);
-            }
-            // A fetched state proves nothing, so the replica must also reach the checkpoint after it.
-            let fetched = status.since_start.and_then(|since| since.fetched).unwrap_or(0);
-            goal = survey.epoch().checkpoint_from(first.max(Seq(fetched.min(latest.0)).next()));
+        let status = status_at(latest).await?;
+        if let Some(matched) = find_match(&status, replica, first) {
+            return Ok(matched);
         }
+        let fetched = status.since_start.and_then(|since| since.fetched).unwrap_or(0);
+        let goal = survey.epoch().checkpoint_from(first.max(Seq(fetched.min(latest.0)).next()));
         if latest >= goal {
             tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
         }
-        while latest < goal && Instant::now() < deadline {
+        latest = order_probe(client).await?;
+        while latest.next() < goal && Instant::now() < deadline {
             latest = order_probe(client).await?;
         }
     }
     Err(CheckError::Timeout(replica))
 }
 
-/// None if the replica has not computed a stable checkpoint at or after `first` yet.
-fn judge(
-    status: &NodeStatus,
-    replica: ReplicaId,
-    first: Seq,
-) -> Result<Option<MatchedState>, CheckError> {
+fn require_sound(status: &NodeStatus, replica: ReplicaId) -> Result<(), CheckError> {
     let since_start = status.since_start.ok_or(CheckError::OldRelease(replica))?;
     // A restart must not hide a divergence, and neither must its dismissal.
     if let Some(seq) = since_start.diverged_at.or(status.diverged_at) {
@@ -101,15 +112,21 @@ fn judge(
     if status.split.is_some() {
         return Err(CheckError::Split);
     }
+    Ok(())
+}
+
+/// None if the replica has not computed a stable checkpoint at or after `first` yet.
+fn find_match(status: &NodeStatus, replica: ReplicaId, first: Seq) -> Option<MatchedState> {
+    let fetched = status.since_start?.fetched;
     // A checkpoint becomes stable at a replica only if its own state has the certified digest.
-    let is_computed = since_start.fetched.is_none_or(|fetched| fetched < status.stable);
+    let is_computed = fetched.is_none_or(|fetched| fetched < status.stable);
     let has_matched = is_computed && status.stable >= first.0 && !status.diverged;
-    Ok(has_matched.then(|| MatchedState {
+    has_matched.then(|| MatchedState {
         replica,
         version: status.version.clone(),
         checkpoint: status.stable,
-        fetched_checkpoint: since_start.fetched,
-    }))
+        fetched_checkpoint: fetched,
+    })
 }
 
 #[cfg(test)]
@@ -119,8 +136,9 @@ mod tests {
     use serde_json::{Value, json};
 
     fn judged(fields: Value) -> Result<Option<u64>, CheckError> {
-        let matched = judge(&status_with(0, &fields), ReplicaId(0), Seq(130))?;
-        Ok(matched.map(|matched| matched.checkpoint))
+        let status = status_with(0, &fields);
+        require_sound(&status, ReplicaId(0))?;
+        Ok(find_match(&status, ReplicaId(0), Seq(130)).map(|matched| matched.checkpoint))
     }
 
     #[test]
