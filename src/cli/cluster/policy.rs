@@ -256,6 +256,7 @@ struct PolicyRow {
     #[serde(flatten)]
     policy: ListedPolicy,
     /// The parties that the policy names, but that have left the cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     removed_parties: Vec<Name>,
 }
 

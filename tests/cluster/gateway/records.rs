@@ -74,7 +74,7 @@ fn parties_change_a_record_only_together() {
         )["waits_for"],
         json!(["bolt"])
     );
-    assert_has(&processes.expect(0, "consent list"), &["no request waits"]);
+    assert_has(&processes.expect(0, "consent list"), &["no change request waits"]);
     assert_has(&as_bolt(&cluster, 0, "consent list"), &["\"deal/fee\" and 1 more"]);
     assert_has(
         &as_bolt(&cluster, 0, "consent approve 1 --receipt deal.receipt"),
@@ -110,7 +110,9 @@ fn parties_change_a_record_only_together() {
 
     let wider =
         processes.expect(0, &format!("client rights app --allow rw:acme/ --save wider {KEY}"));
-    assert_has(&wider, &["bolt     0         app", "WARNING: app may write outside \"bolt/\""]);
+    assert_has(&wider, &["WARNING: app may write outside \"bolt/\""]);
+    // app could write outside its prefix before, so the table of parties would stay the same.
+    assert!(!wider.contains("If it is executed now"), "{wider}");
     let removal =
         processes.expect(0, &format!("party remove bolt --keep-replicas --save removal {KEY}"));
     assert_has(&removal, &["admin-0  4", "nor that policy can ever change"]);
@@ -304,6 +306,7 @@ fn list_of_requests_does_not_chase_a_party_that_keeps_proposing() {
 fn restore_warns_when_a_removed_party_returns() {
     let (cluster, processes) = start();
     processes.expect(0, &format!("party remove bolt --keep-replicas --approvals 1 --force {KEY}"));
+    assert_has(&processes.expect(0, "policy list"), &["bolt has left"]);
     processes.expect(0, "snapshot save saved");
     let run = |line: &str| expect_exit(&cluster.layout, 0, line);
     let parties = ["admin-0", "bolt", "cora", "dune"];
