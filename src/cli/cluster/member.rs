@@ -74,6 +74,13 @@ pub enum Command {
         #[command(flatten)]
         proposing: Proposing,
     },
+    /// Propose that all replicas replace their voting keys
+    ///
+    /// Do this about twice a year, while all replicas are running. Replicas get new keys whenever
+    /// the cluster changes, so the proposal changes the parameter recovery_spacing by a millisecond.
+    #[command(after_help = "Examples:
+  quorate member renew-keys --admin-key keys/admin.key")]
+    RenewKeys(Proposing),
     /// Check that a replica computes the same state as the others, e.g. after its upgrade
     ///
     /// Sends requests that change no data, until the cluster reaches its next checkpoint. Succeeds
@@ -143,6 +150,9 @@ impl Command {
                 globals.output().print(&text, &members)
             }
             Command::Verify { id } => verify(globals, ReplicaId(id)),
+            Command::RenewKeys(proposing) => {
+                proposing.run(globals, |planner| planner.renew_voting_keys())
+            }
             Command::New(command) => command.run(globals),
             Command::Add(new) => new.run(globals, None),
             Command::Replace { id, new } => new.run(globals, Some(ReplicaId(id))),

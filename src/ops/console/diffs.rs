@@ -2,7 +2,7 @@
 
 use quorate_admin::governance::rights::RightsChange;
 use quorate_admin::store_output::DiffLine;
-use quorate_message::parameters::ParameterChange;
+use quorate_message::parameters::{ParameterChange, for_key_renewal};
 use quorate_message::{Change, ClientChange};
 use serde::Serialize;
 
@@ -54,7 +54,8 @@ pub(super) fn describe_change(change: &Change) -> Diff {
     let mut title = parts.next().unwrap_or_default();
     let lines: Vec<(LineKind, String)> = match change {
         Change::SetParameters { from, to } => {
-            title = "set parameters".to_owned();
+            let is_renewal = *to == for_key_renewal(*from);
+            title = if is_renewal { "renew all voting keys" } else { "set parameters" }.to_owned();
             let both = |ParameterChange { name, from, to }| {
                 [
                     (LineKind::Remove, format!("{name} = {from}")),

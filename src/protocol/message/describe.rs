@@ -6,7 +6,7 @@
 use super::key_requests::{
     AdminRequest, ClientRequest, PartyRequest, ReplicaRequest, replica_fingerprint,
 };
-use super::parameters::Parameters;
+use super::parameters::{Parameters, for_key_renewal};
 use super::proposal::{Approvers, Change, ChangeRecord, ClientChange, ReplicaRef};
 use quorate_core::name::Name;
 use quorate_state::{Amendment, KeyRange, Policy, Reassignment, Right, Rights};
@@ -165,6 +165,9 @@ impl fmt::Display for Change {
             }
             Change::Remove(replica) => write!(out, "remove {replica}"),
             Change::Move(replica, address) => write!(out, "move {replica}; to {}", quote(address)),
+            Change::SetParameters { from, to } if *to == for_key_renewal(*from) => {
+                write!(out, "renew all voting keys, by setting {}", parameter_changes(from, to))
+            }
             Change::SetParameters { from, to } => {
                 write!(out, "set {}", parameter_changes(from, to))
             }

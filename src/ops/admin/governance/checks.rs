@@ -9,6 +9,7 @@ use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::node_status::NodeStatus;
+use quorate_message::parameters::for_key_renewal;
 use quorate_message::proposal::MAX_LIFETIME;
 use quorate_message::{
     Admins, Change, ChangeProposal, Learner, NextMember, Overview, Parameters, version,
@@ -128,7 +129,7 @@ fn require_safe_times(current: &Parameters, next: &Parameters) -> Result<(), Gov
         return Err(ArgumentError::TimeTolerance.into());
     }
     let is_safe = (Span::seconds(60)..=Span::seconds(86_400)).contains(&spacing);
-    if spacing != current.recovery_spacing && !is_safe {
+    if spacing != current.recovery_spacing && !is_safe && *next != for_key_renewal(*current) {
         return Err(ArgumentError::RecoverySpacing.into());
     }
     Ok(())

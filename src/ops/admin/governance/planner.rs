@@ -6,7 +6,7 @@ use super::{ArgumentError, GovernanceError, RefusedError};
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
-use quorate_message::parameters::Assignment;
+use quorate_message::parameters::{Assignment, for_key_renewal};
 use quorate_message::{
     AdminRequest, Change, ClientChange, CommandRefusal, Contact, Overview, ReplicaRef,
     ReplicaRequest,
@@ -81,6 +81,12 @@ impl Planner<'_> {
             to.check_for(committee).map_err(ArgumentError::Parameters)?;
         }
         Ok(changes)
+    }
+
+    /// Ends the epoch, so that every replica gets a new voting key.
+    pub fn renew_voting_keys(&self) -> Planned {
+        let from = self.overview.next_parameters;
+        Ok(vec![Change::SetParameters { from, to: for_key_renewal(from) }])
     }
 
     /// Replaces the proposer's own admin key.

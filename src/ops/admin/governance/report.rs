@@ -8,6 +8,7 @@ use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
 use quorate_message::describe::{self, names};
+use quorate_message::parameters::for_key_renewal;
 use quorate_message::{
     AdminVerdict, Applied, Change, ChangeProposal, ClientChange, ProposalStanding, ProposalStatus,
     SignedProposal,
@@ -372,6 +373,9 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
         Change::Move(replica, _) => {
             format!("Move replica {} once the next epoch has started.", replica.id)
         }
+        Change::SetParameters { from, to } if *to == for_key_renewal(*from) => {
+            "The replicas get their new keys with the next epoch: see 'quorate member list'.".into()
+        }
         Change::SetParameters { .. } => "The parameters apply from the next epoch on.".into(),
         Change::Client(change @ (ClientChange::Add { .. } | ClientChange::Rotate { .. })) => {
             format!(
@@ -394,8 +398,8 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
 mod tests {
     use super::*;
     use quorate_config::AccessGrant;
-    use quorate_core::types::Digest;
-    use quorate_message::{Admins, Basis, ProposalId};
+    use quorate_core::types::{Digest, Span};
+    use quorate_message::{Admins, Basis, Parameters, ProposalId};
     use quorate_state::Rights;
 
     #[test]
@@ -419,6 +423,25 @@ mod tests {
         let end = Vec::from_iter(text.lines().rev().take(6)).join("\n");
         assert!(end.contains("WARNING: client-0 gets all rights"), "{text}");
         assert!(end.contains("(changes: 16, warnings: 1)"), "{text}");
+    }
+
+    /// Otherwise, a proposer could pass off any change of the parameters as routine.
+    #[test]
+    fn only_the_exact_renewal_of_voting_keys_is_called_so() {
+        let from = Parameters::default();
+        let renewed = for_key_renewal(from);
+        let describe = |to| Change::SetParameters { from, to }.to_string();
+        assert_eq!(
+            describe(renewed),
+            "renew all voting keys, by setting recovery_spacing: 10m -> 600.001s"
+        );
+        assert_eq!(for_key_renewal(renewed), from);
+
+        let larger_step = Parameters { recovery_spacing: Span::seconds(601), ..from };
+        let with_another_change = Parameters { data_bytes: 1 << 20, ..renewed };
+        for to in [larger_step, with_another_change] {
+            assert!(describe(to).starts_with("set "), "{}", describe(to));
+        }
     }
 
     /// A list pads each row to its widest one.

@@ -97,3 +97,16 @@ parameters! {
     /// Minimum time between two recoveries of the same replica from a lost disk (EP-6).
     recovery_spacing: Duration(Span) = Span::seconds(600),
 }
+
+/// The parameters that a cluster adopts in order to renew its voting keys.
+///
+/// Replicas get new voting keys with each epoch, but only a change can end an epoch. So this makes
+/// the smallest change that there is: it adds a millisecond to `recovery_spacing`, or takes that
+/// millisecond away again.
+pub fn for_key_renewal(current: Parameters) -> Parameters {
+    let step = Span::milliseconds(1).0;
+    let spacing = current.recovery_spacing.0;
+    let is_odd = (spacing / step) % 2 == 1;
+    let moved = if is_odd { spacing - step } else { spacing.saturating_add(step) };
+    Parameters { recovery_spacing: Span(moved), ..current }
+}
