@@ -64,8 +64,8 @@ Exits with 4 if verification fails.")]
     /// Renames the record's file in the data directory. Run it on the replica's host, with the
     /// replica's configuration, after the cause is repaired. The replica may be running.
     #[command(after_help = "Examples:
-  quorate evidence dismiss --against 1 --config replica.toml
-  quorate evidence dismiss --divergence --config replica.toml
+  quorate evidence dismiss --against 1 --config /etc/quorate/config/replica.toml
+  quorate evidence dismiss --divergence --config /etc/quorate/config/replica.toml
 
 Exits with 1 if there is no such record, or if the evidence is of the current epoch.")]
     Dismiss {

@@ -222,10 +222,10 @@ The replica is for cluster {cluster},
 in {epoch}.
 
 Next steps:
-  Compare both ids with 'quorate config check cluster.toml' at the other parties.
+  Compare both ids with 'quorate config check config/cluster.toml' at the other parties.
   Tell the administrators the fingerprint over another channel. With the file, one of them runs either:
-    quorate member add {file} --admin-key FILE
-    quorate member replace OLD {file} --admin-key FILE
+    quorate member add {file} --admin-key keys/admin.key
+    quorate member replace OLD {file} --admin-key keys/admin.key
   When that is executed, start the replica here:
     {start}
 "

@@ -88,7 +88,7 @@ Cluster id: {cluster}
 
 Next steps:
   Send the file to {owner}, and tell them the fingerprint over another channel:
-    quorate client add {name} {file} --allow rw:PREFIX --admin-key FILE
+    quorate client add {name} {file} --allow rw:PREFIX --admin-key keys/admin.key
   When that is executed:
     quorate client join {name} --id N --dir {dir}
 "

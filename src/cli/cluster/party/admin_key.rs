@@ -45,15 +45,16 @@ impl NewKey {
             (NewRequest::new(&file, request.key, &dir), request)
         };
         files::replace(file.as_ref(), request.to_text().as_bytes())?;
+        let key = request.key;
         let text = format!(
             "{written}
 Next steps:
-  If {name} is new and will run a replica, pass the fingerprint on the replica's host:
-    quorate party new {name} --admin-public-key FINGERPRINT ...
+  If {name} is new and will run a replica, run this on the replica's host:
+    quorate party new {name} --address HOST:7100 --dir /etc/quorate --admin-public-key {key}
   If {name} is new and will run none, tell the parties the fingerprint. One of them runs:
-    quorate party add {file} --admin-key FILE
+    quorate party add {file} --admin-key keys/admin.key
   If {name} is already a party, replace its key, and sign with the current one:
-    quorate party rotate {file} --admin-key FILE
+    quorate party rotate {file} --admin-key keys/admin.key
 "
         );
         globals.output().print(&text, &written)

@@ -89,7 +89,7 @@ impl fmt::Display for JoinedParty {
         } else {
             write!(out, "The cluster as it was founded. ")?;
             writeln!(out, "'member list', 'party list' and 'client list' show later changes.\n")?;
-            "both ids with 'quorate config check cluster.toml' at every other party"
+            "both ids with 'quorate config check config/cluster.toml' at every other party"
         };
         writeln!(out, "{terms}")?;
         let binary = binary_name();

@@ -82,14 +82,14 @@ impl New {
         let mut text = format!("{written}\nNext steps:\n");
         if !party.is_complete() {
             text += "  On the machine with the admin key:\n";
-            text += &format!("    quorate party sign {file} --admin-key FILE\n");
+            text += &format!("    quorate party sign {file} --admin-key keys/admin.key\n");
         }
         text += &format!(
             "  Send {file} to the other parties. With the files of all parties:
     {binary} party assemble *.party --name CLUSTER --dir out
     {binary} party join out/cluster.toml --dir {dir}
   To join a running cluster instead, tell each party the fingerprint, and let one run:
-    quorate party add {file} --admin-key FILE
+    quorate party add {file} --admin-key keys/admin.key
 "
         );
         globals.output().print(&text, &written)

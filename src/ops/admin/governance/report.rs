@@ -203,7 +203,7 @@ impl ProposalReport {
         let id = &self.proposal.id;
         let digest = self.proposal.digest();
         let code = self.code_options();
-        format!("quorate proposal approve {id} --digest {digest}{code} --admin-key FILE")
+        format!("quorate proposal approve {id} --digest {digest}{code} --admin-key keys/admin.key")
     }
 
     fn code_options(&self) -> String {
@@ -216,8 +216,8 @@ impl ProposalReport {
         let digest = self.proposal.digest();
         match &self.status {
             None => format!(
-                "Next: sign the file with 'quorate proposal approve FILE --digest {digest}{code} --admin-key KEY', \
-                 or send its votes with 'quorate proposal submit FILE'.",
+                "Next: sign the file with 'quorate proposal approve FILE --digest {digest}{code} \
+                 --admin-key keys/admin.key', or send its votes with 'quorate proposal submit FILE'.",
                 code = self.code_options()
             ),
             Some(ProposalStatus::Open) => {
@@ -363,7 +363,8 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
     Some(match change {
         Change::Admit { replica, .. } => format!("Start {} now.", replica.name.label(replica.id)),
         Change::AddParty { party, replica, .. } => format!(
-            "On the host of {}: {binary} party join cluster.toml --replica {replica} --client-id {client} --dir DIR",
+            "On the host of {}: {binary} party join cluster.toml --replica {replica} \
+             --client-id {client} --dir /etc/quorate",
             party.name
         ),
         Change::Remove(replica) => format!(

@@ -141,7 +141,7 @@ fn describe_repair(id: ReplicaId, problem: ReplicaProblem, health: &Health) -> S
         ),
         ReplicaProblem::ProvenFaulty => format!(
             "replica {name} signed conflicting messages: run 'quorate evidence list', {inspect} or \
-             its key is in use twice. After the repair, each party runs 'quorate evidence dismiss'"
+             its key is in use twice. After the repair, each party dismisses the evidence"
         ),
         // A split shows in the answers before it shows at a checkpoint.
         ReplicaProblem::WrongAnswers if health.verdict == HealthVerdict::FaultLimitExceeded => {

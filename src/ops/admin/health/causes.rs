@@ -294,7 +294,7 @@ impl HealthCause {
             HealthCause::PastEvidence { accused, holders } => format!(
                 "the replica that had the number {accused} in an earlier epoch signed conflicting \
                  messages: if it was repaired or replaced, run 'quorate evidence dismiss --against \
-                 {accused}' on the host of replica {}",
+                 {accused} --config /etc/quorate/config/replica.toml' on the host of replica {}",
                 replicas.names(holders.iter().copied())
             ),
             HealthCause::TimeoutGrown { ms } => format!(
