@@ -182,19 +182,19 @@ tests:
               runbook_url: docs/guides/runbooks.md#full-or-read-only-disk
   - interval: 1m
     input_series:
-      - { series: 'quorate_evidence_records{job="quorate",instance="bad"}', values: 0 1x30 }
-      - { series: 'quorate_evidence_records{job="quorate",instance="good"}', values: 0x30 }
+      - { series: 'quorate_evidence_against{job="quorate",instance="bad",accused="replica 1 (bolt)"}', values: _ 1x30 }
+      - { series: 'quorate_evidence_against{job="quorate",instance="good",accused="replica 1 (bolt)"}', values: 1x10 stale }
     alert_rule_test:
       - alertname: QuorateFaultyReplica
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { severity: critical, job: quorate, instance: bad }
+          - exp_labels: { severity: critical, job: quorate, instance: bad, accused: replica 1 (bolt) }
             exp_annotations:
-              summary: bad has proof that a replica signed conflicting messages.
+              summary: bad has proof that replica 1 (bolt) signed conflicting messages.
               runbook_url: docs/guides/runbooks.md#faulty-replica
   - interval: 1m
     input_series:
-      - { series: 'quorate_rejected_messages_total{job="quorate",instance="bad",kind="hostile"}', values: _x15 1x15 }
+      - { series: 'quorate_rejected_messages_total{job="quorate",instance="bad",kind="hostile",from="replica 1 (bolt)"}', values: _x15 1x15 }
       - { series: 'quorate_rejected_messages_total{job="quorate",instance="good",kind="hostile"}', values: 1x30 }
       - { series: 'quorate_rejected_messages_total{job="quorate",instance="bad",kind="normal"}', values: 0+5x30 }
       - { series: 'quorate_rejected_messages_total{job="quorate",instance="good",kind="normal"}', values: 0+5x30 }
@@ -202,9 +202,9 @@ tests:
       - alertname: QuorateHostileMessages
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { severity: warning, job: quorate, instance: bad, kind: hostile }
+          - exp_labels: { severity: warning, job: quorate, instance: bad, kind: hostile, from: replica 1 (bolt) }
             exp_annotations:
-              summary: bad has rejected messages that no correct sender creates.
+              summary: bad has rejected messages from replica 1 (bolt) that no correct sender creates.
               runbook_url: docs/guides/runbooks.md#faulty-replica
   - interval: 1m
     input_series:

@@ -123,10 +123,10 @@ groups:
           summary: "{{ $labels.instance }} has not completed a check of its files for a day."
           runbook_url: docs/guides/runbooks.md#damaged-files
       - alert: QuorateFaultyReplica
-        expr: quorate_evidence_records > 0
+        expr: quorate_evidence_against > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has proof that a replica signed conflicting messages."
+          summary: "{{ $labels.instance }} has proof that {{ $labels.accused }} signed conflicting messages."
           runbook_url: docs/guides/runbooks.md#faulty-replica
       - alert: QuorateDivergedReplica
         expr: quorate_has_diverged == 1
@@ -147,7 +147,7 @@ groups:
           or (quorate_rejected_messages_total{kind="hostile"} unless quorate_rejected_messages_total offset 15m)
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has rejected messages that no correct sender creates."
+          summary: "{{ $labels.instance }} has rejected messages from {{ $labels.from }} that no correct sender creates."
           runbook_url: docs/guides/runbooks.md#faulty-replica
       - alert: QuorateImpersonatedReplica
         expr: quorate_is_impersonated == 1

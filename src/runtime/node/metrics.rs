@@ -41,6 +41,11 @@ struct PeerLabel {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+struct AccusedLabel {
+    accused: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct ProposalLabel {
     proposal: String,
 }
@@ -262,6 +267,8 @@ metrics! {
     ended_views: Family<WaitLabels, Gauge>,
     /// Evidence records held against replicas
     evidence_records: Gauge,
+    /// 1 for each replica against which this one holds evidence
+    evidence_against: Family<AccusedLabel, Gauge>,
     /// 1 if the replica's state has differed from a certified one, until an operator dismisses that
     has_diverged: Gauge,
     /// 1 while the replicas have signed different states, and none can get a quorum
@@ -451,6 +458,11 @@ impl Metrics {
         self.has_diverged.set(i64::from(status.diverged_at.is_some()));
         self.is_split.set(i64::from(status.split.is_some()));
         self.evidence_records.set(signed(status.evidence.len()));
+        self.evidence_against.clear();
+        for evidence in &status.evidence {
+            let accused = self.label_of(Sender::Peer(ReplicaId(evidence.replica)));
+            self.evidence_against.get_or_create(&AccusedLabel { accused }).set(1);
+        }
         self.in_state_transfer.set(i64::from(status.in_state_transfer));
         self.longest_wait_seconds.clear();
         self.ended_views.clear();

@@ -78,6 +78,7 @@ async fn accused_cannot_erase_evidence_by_ending_the_epoch() {
     let admin = cluster.node(0).admin_address();
     let layout = &cluster.layout;
     wait_for_page(admin, "/metrics", 200, "quorate_evidence_records 1").await;
+    wait_for_page(admin, "/metrics", 200, "quorate_evidence_against{accused=\"replica 3").await;
     wait_for_status(layout, |status| status["members"][3]["problem"] == "proven faulty").await;
     let list = "evidence list --config config/client-0.toml --timeout 300s";
     block_in_place(|| expect_exit(layout, 4, list));
