@@ -352,7 +352,7 @@ fn rejects_options_that_do_not_apply() {
     }
 }
 
-/// The commands of docs/guides/replicas.md.
+/// The commands of docs/guides/members.md.
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn dead_machine_is_replaced_in_three_commands() {
@@ -414,7 +414,7 @@ fn dead_machine_is_replaced_in_three_commands() {
     added.wait().expect("it has ended");
 }
 
-/// The commands of "Administrators" in docs/guides/parties.md.
+/// The commands of "Other changes" in docs/guides/members.md.
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn change_needs_both_of_two_administrators() {
@@ -495,7 +495,6 @@ fn change_needs_both_of_two_administrators() {
     );
 }
 
-/// The commands of docs/guides/clients.md.
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn client_is_added_gets_new_keys_and_is_revoked() {
@@ -566,7 +565,6 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     wait_for_status("own/config/client-0.toml", "this one is client-0");
 }
 
-/// The commands of docs/guides/clients.md.
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn added_client_revokes_itself_and_no_other() {
