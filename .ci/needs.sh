@@ -42,6 +42,7 @@ etcd_tools() { tests/external/etcd/run.sh --install; }
 install_all_tools() {
     tests/external/browser/run.sh --install
     need etcd_tools lint_tools
+    tests/external/operators/run.sh --install
 }
 
 debug_build() { cargo test --no-run; }

@@ -24,7 +24,7 @@ jobs:
           - test slow
           - go etcd applications readme
           - simulator seeds proof
-          - clusters browser
+          - clusters browser operators
           - timing
     runs-on: ubuntu-24.04
     timeout-minutes: 45

@@ -13,14 +13,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, go, applications, tuf, endurance, packages, releases, torture, simulation, stalls, fuzzers, mutants, seeded-bugs, minimum-rust, macos, arm]
+        part: [tests, go, applications, tuf, endurance, packages, operators, releases, torture, simulation, stalls, fuzzers, mutants, seeded-bugs, minimum-rust, macos, arm]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          # The part `releases` builds the previous release from the history.
+          # The parts `operators` and `releases` build the previous release from the history.
           fetch-depth: 0
       - uses: ./.github/micromamba
       - uses: actions/setup-go@v5

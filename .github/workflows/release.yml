@@ -26,6 +26,8 @@ jobs:
           fetch-depth: 0
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: .ci/long releases
+      - uses: ./.github/micromamba
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && .ci/long operators --profile dev'
 
   build:
     strategy:

@@ -17,6 +17,8 @@ The pages have these kinds of fenced blocks:
   console          commands that are not run
   text             lines that the previous block must print in this order, among others; `...` matches any text
 
+The operators' guides name a host in each prompt, and tests/external/operators runs them.
+
 Only the ports are changed, to free ones. Both forms need etcdctl. The guides also need curl, jq, openssl, and Rust's target
 wasm32-unknown-unknown, and tests/external/python/install.sh must have run.
 """
@@ -131,23 +133,27 @@ def find_missing_line(shown, output):
 
 
 class Shell:
-    """One bash in a process group of its own, which also contains all that it starts."""
+    """One bash in a process group of its own, which also contains all that it starts.
 
-    def __init__(self, directory, home, variables):
+    `bash` is the command that starts it. Its commands read from the file descriptor `terminal`, if there is one.
+    """
+
+    def __init__(self, directory, home, variables, bash=("bash",), terminal=None):
         self.home = home
+        self.input = f"&{terminal}" if terminal else "/dev/null"
         self.output = directory / "output"
         environment = {k: v for k, v in os.environ.items() if not k.startswith(("QUORATE", "ETCDCTL_"))}
         environment.update(variables, no_proxy="*", ETCDCTL_COMMAND_TIMEOUT=f"{DEADLINE_SECONDS}s")
         self.bash = subprocess.Popen(
-            ["bash", "-o", "pipefail"], cwd=self.home, env=environment, text=True, preexec_fn=os.setpgrp,
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
+            [*bash, "-o", "pipefail"], cwd=self.home, env=environment, text=True, preexec_fn=os.setpgrp,
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, pass_fds=[terminal] if terminal else [],
         )
         self.run("trap 'failures=$((failures + 1))' ERR\n")
 
     def run(self, commands):
         """Returns how many commands failed, whether the last one did, and the output."""
         self.bash.stdin.write(
-            f"failures=0\n{{\n{commands}last=$?\n}} </dev/null >{shlex.quote(str(self.output))} 2>&1\n"
+            f"failures=0\n{{\n{commands}last=$?\n}} <{self.input} >{shlex.quote(str(self.output))} 2>&1\n"
             "echo $failures $last\n"
         )
         self.bash.stdin.flush()
@@ -164,9 +170,8 @@ class Shell:
         self.bash.wait()
 
 
-def attempt(shell, step):
-    """Returns what is wrong, or None."""
-    failures, has_last_failed, output = shell.run(step.commands)
+def judge(step, failures, has_last_failed, output):
+    """Returns what is wrong with a result of `Shell.run`, or None."""
     if (failures, has_last_failed) != ((1, True) if step.kind == "sh fails" else (0, False)):
         problem = "only the last command must fail" if step.kind == "sh fails" else "a command failed"
     elif missing := find_missing_line(step.shown, output):
@@ -178,7 +183,7 @@ def attempt(shell, step):
 
 def check(shell, step):
     deadline = time.monotonic() + DEADLINE_SECONDS
-    while problem := attempt(shell, step):
+    while problem := judge(step, *shell.run(step.commands)):
         if step.kind != "sh repeat" or time.monotonic() > deadline:
             for log in sorted(shell.home.glob("*/*.log")):
                 print(f"== {log.name}", *log.read_text(errors="replace").splitlines()[-10:], sep="\n", file=sys.stderr)

@@ -26,32 +26,26 @@ await "systemd has booted" 60 as_root systemctl is-active basic.target
 # Credentials need this. Outside a container, systemd does it by itself.
 as_root mount --make-rshared /
 
-say "installing the package, and founding a cluster as docs/guides/founding.md says"
+say "installing the package, and founding a cluster"
 as_root dpkg --install /srv/quorate.deb
 as_root systemd-analyze verify --man=no quorate{,-gateway,-ledger,-snapshots}.service
 # The other parties run outside the container.
 others=(bolt cora dune)
-create_parties() {
-    as_operator "quorate party new acme --address localhost:7100 --dir /etc/quorate" >/dev/null
-    for id in 1 2 3; do
-        party=${others[id - 1]}
-        (cd "$directory" && rm -rf "$party"{,.party} && "$QUORATE" party new "$party" --address "localhost:710$id" --dir "$party" >/dev/null)
-        install -m 644 "$directory/$party.party" "$root/etc/quorate"
-    done
-}
-start_parties() {
-    prints "systemctl enable" as_operator "quorate party join out/cluster.toml --dir ."
-    for id in 1 2 3; do
-        party=$directory/${others[id - 1]}
-        "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" "$@" >/dev/null
-        "$QUORATE" node --config "$party/config/replica.toml" >"$directory/log-$id" 2>&1 &
-        pids[id]=$!
-    done
-    as_root systemctl enable --now quorate{,-gateway,-ledger,-snapshots}
-}
-create_parties
+as_operator "quorate party new acme --address localhost:7100 --dir /etc/quorate" >/dev/null
+for id in 1 2 3; do
+    party=${others[id - 1]}
+    (cd "$directory" && "$QUORATE" party new "$party" --address "localhost:710$id" --dir "$party" >/dev/null)
+    install -m 644 "$directory/$party.party" "$root/etc/quorate"
+done
 as_operator "quorate party assemble *.party --name trade --dir out" >/dev/null
-start_parties
+prints "systemctl enable" as_operator "quorate party join out/cluster.toml --dir ."
+for id in 1 2 3; do
+    party=$directory/${others[id - 1]}
+    "$QUORATE" party join "$root/etc/quorate/out/cluster.toml" --dir "$party" --admin-port "720$id" >/dev/null
+    "$QUORATE" node --config "$party/config/replica.toml" >"$directory/log-$id" 2>&1 &
+    pids[id]=$!
+done
+as_root systemctl enable --now quorate{,-gateway,-ledger,-snapshots}
 is_ready() { curl --fail --silent 127.0.0.1:7200/readyz; }
 await "the replica serves" 120 is_ready
 prints "written" as_operator "quorate put acme/greeting hello --config config/client.toml"
@@ -107,26 +101,9 @@ for service in replica gateway ledger snapshots; do
     await "the $service has saved the new address" 120 grep -q localhost:7113 "$root/var/lib/quorate-$service/cluster.toml"
 done
 ! grep -q localhost:7113 "$root/etc/quorate/config/cluster.toml" || fail "a service has written the configuration"
-as_root systemctl stop quorate-gateway
 as_root systemctl kill --signal KILL quorate
 await "systemd restarts the replica" 60 prints 1 property NRestarts quorate
 await "the replica serves again" 120 is_ready
-
-say "the gateway runs with a client of its own, as docs/guides/gateway.md and docs/guides/install.md say"
-fingerprint=$(as_operator "quorate client new app --owner acme --cluster config/cluster.toml --dir /etc/quorate/app" |
-    sed -n 's/^Fingerprint: //p')
-as_operator "quorate client add app app.request --fingerprint $fingerprint --allow rw: --admin-key keys/admin.key \
-    --config config/client.toml" >/dev/null
-digest=$(as_party bolt proposal show acme/1 -o json | jq -r .digest)
-for party in bolt cora; do
-    as_party "$party" proposal approve acme/1 --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
-done
-as_operator "quorate client join app --id 4 --dir /etc/quorate/app" >/dev/null
-sed -n '/^# systemctl edit quorate-gateway/,/^Environment=.LISTEN/p' docs/guides/install.md |
-    install -D /dev/stdin "$root/etc/systemd/system/quorate-gateway.service.d/override.conf"
-as_root systemctl daemon-reload
-as_root systemctl start quorate-gateway
-await "the gateway writes any key" 60 etcdctl --endpoints 127.0.0.1:12379 put any key
 
 say "an upgrade restarts nothing, and unusable files cause no restart"
 before=$(property MainPID quorate)
@@ -138,26 +115,6 @@ await "the unit fails" 60 prints failed property SubState quorate
 prints 7 property ExecMainStatus quorate
 sed -i '$d' "$root/etc/quorate/config/replica.toml"
 as_root systemctl start quorate
-
-say "a restore, as docs/guides/restore.md says"
-await "the ledger has the last write" 60 prints '"any"' as_operator \
-    "quorate ledger show /var/lib/quorate-ledger/ledger --key any --config config/client.toml"
-end_all
-# shellcheck disable=SC2016
-as_root bash -ec "$(sed -n '/^   systemctl disable --now quorate quorate-gateway/,/^   ```/{/```/!p}' docs/guides/restore.md)"
-rm -r "$root/etc/systemd/system/quorate-gateway.service.d"
-as_root systemctl daemon-reload
-create_parties
-# acme rebuilds the state for itself, and once more for the other parties, which cannot read its backups.
-old_id=$(grep ^cluster_id "$root/etc/quorate-old/config/replica.toml" | cut -d '"' -f 2)
-for target in /etc/quorate out; do
-    as_operator "quorate snapshot restore /var/lib/old-quorate/quorate-snapshots/snapshots/*.snapshot /var/lib/old-quorate/quorate-ledger/ledger \
-        --cluster /var/lib/old-quorate/quorate-replica/cluster.toml --cluster-id $old_id --name trade --party *.party --dir $target" >/dev/null
-done
-start_parties --trust-copy
-await "the restored cluster has the data" 120 prints works etcdctl_on_socket get acme/etcd
-await "its ledger begins with the first batch" 60 as_operator \
-    "quorate ledger verify /var/lib/quorate-ledger/ledger --require-from 1 --config config/client.toml"
 
 say "a purge stops the replica, and keeps keys and data"
 prints "Kept /var/lib/quorate" as_root dpkg --purge quorate

@@ -7,7 +7,7 @@
 #
 # Tests: tarball   checksums, the edition for tests and its image, man pages, completions, host names without the host's libraries,
 #                  and the Python wheel
-#        debian    lintian; founds a cluster with the package under a real systemd; attacks, upgrades, restores and purges it
+#        debian    lintian; founds a cluster with the package under a real systemd; attacks, upgrades and purges it
 #        compose   starts the Compose file; checks the alerts and the dashboard with a real Prometheus
 #        helm      runs the chart on a real kubelet: drains, restarts and a lost volume under load; needs cgroup v1
 #
@@ -15,44 +15,9 @@
 # Tools come from Debian and conda-forge.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# shellcheck source=tests/external/packages/tools.sh
+. tests/external/packages/tools.sh
 packages=$target/packages script=tests/external/packages/run.sh
-export PATH=$target/tools/packaging/bin:$PATH:/usr/sbin
-
-# Each argument is PROGRAM:PACKAGE.
-missing() {
-    local tool
-    for tool in "$@"; do command -v "${tool%:*}" >/dev/null || echo "${tool#*:}"; done
-}
-
-from_debian() {
-    local names
-    mapfile -t names < <(missing "$@")
-    ((${#names[@]} > 0)) || return 0
-    # Another script may be installing, too.
-    local apt=(apt-get -qq -o DPkg::Lock::Timeout=300)
-    ((EUID == 0)) || apt=(sudo "${apt[@]}")
-    "${apt[@]}" update || true
-    DEBIAN_FRONTEND=noninteractive "${apt[@]}" install -y --no-install-recommends "${names[@]}" >/dev/null
-}
-
-from_conda() {
-    local names action=create prefix=$target/tools/packaging
-    mapfile -t names < <(missing "$@")
-    ((${#names[@]} > 0)) || return 0
-    [[ ! -d $prefix/conda-meta ]] || action=install
-    micromamba "$action" --quiet --yes --prefix "$prefix" --channel conda-forge "${names[@]}"
-}
-
-# Debian's packages of these tools would install and start services, so they are only unpacked.
-unpack_from_debian() {
-    local package=$1 program directory=$target/tools/packaging
-    ! command -v "$2" >/dev/null || return 0
-    mkdir -p "$directory/bin" "$directory/$package"
-    (cd "$directory/$package" &&
-        { apt-get -qq download "$package" || { apt-get -qq update && apt-get -qq download "$package"; }; } &&
-        dpkg-deb --extract ./*.deb . && for program in "${@:2}"; do ln -s "$PWD/usr/bin/$program" ../bin/; done)
-}
 
 install_for_lint() {
     from_conda helm:kubernetes-helm actionlint:actionlint shellcheck:shellcheck &&
@@ -89,7 +54,7 @@ lint() {
         systemd-analyze security --offline=true --threshold=29 "$unit" | tail -n 1
     done
     actionlint .github/workflows/*.yml
-    shellcheck --external-sources tests/external/packages/*.sh config/debian/{postinst,prerm,postrm}
+    shellcheck --external-sources tests/external/{packages,operators}/*.sh config/debian/{postinst,prerm,postrm}
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
     if grep -E 'localhost/quorate:|^(appV|v)ersion:' config/container/compose.yaml config/helm/sidecar.yaml \
         config/helm/quorate/Chart.yaml | grep -vF "$version"; then

@@ -1,0 +1,68 @@
+"""The Prometheus on each replica's host, which evaluates the shipped rules in accelerated time."""
+
+import json
+import re
+import shutil
+import urllib.request
+
+from hosts import wait_until, write
+
+SPEED = 30
+MILLISECONDS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+DURATION = re.compile(r"(for: |offset |_interval: |\[)(\d+)([smhd])\b")
+AGE_IN_SECONDS = re.compile(r"(_time_seconds > )(\d+)")
+
+# The replica itself remembers a long wait for ten minutes, and no factor can shorten that. In accelerated time, a single
+# slow request would therefore raise this alert, although its rule is written to ignore one.
+IGNORED = "QuorateLongWaits"
+
+
+def add_prometheus(package, image):
+    """Adds the files of Debian's unpacked package to the image of the hosts."""
+    for source, target in [("usr/bin", "usr/bin"), ("lib/systemd", "usr/lib/systemd"), ("etc/default", "etc/default")]:
+        shutil.copytree(package / source, image / target, dirs_exist_ok=True)
+    (image / "etc/prometheus").mkdir()
+    write(image / "usr/lib/sysusers.d/prometheus.conf", "u prometheus -\n")
+    write(image / "usr/lib/systemd/system/prometheus.service.d/state.conf", "[Service]\nStateDirectory=prometheus\n")
+
+
+def accelerate(host):
+    """Divides all durations in the installed rules and their configuration by one factor."""
+    for file in host.path("/usr/share/quorate/prometheus").glob("*.yml"):
+        text = DURATION.sub(lambda span: f"{span[1]}{int(span[2]) * MILLISECONDS[span[3]] // SPEED}ms", file.read_text())
+        file.write_text(AGE_IN_SECONDS.sub(lambda age: f"{age[1]}{int(age[2]) / SPEED}", text))
+
+
+def query(host, path):
+    with urllib.request.urlopen(f"http://{host.address}:9090/api/v1/{path}", timeout=30) as response:
+        return json.load(response)["data"]
+
+
+def active_alerts(host):
+    """Lines such as `firing QuoratePeerMissing: The replica of dune ...`. Pending alerts are included."""
+    alerts = query(host, "alerts")["alerts"]
+    lines = (f"{alert['state']} {alert['labels']['alertname']}: {alert['annotations']['summary']}" for alert in alerts)
+    return [line for line in lines if IGNORED not in line]
+
+
+def expect_alert(host, name, naming="", never_naming=()):
+    """Waits until the alert fires with `naming` in its summary, and with no innocent party in any."""
+
+    def find_obstacle():
+        active = active_alerts(host)
+        firing = [line for line in active if line.startswith(f"firing {name}:")]
+        names_culprit = any(naming in line for line in firing)
+        names_innocent = any(party in line for line in firing for party in never_naming)
+        return (not names_culprit or names_innocent) and f"its alerts are {active}"
+
+    wait_until(f"{name} fires on {host.name}, and names '{naming}'", find_obstacle)
+
+
+def expect_no_alert(host):
+    def find_obstacle():
+        # Before its first scrape and evaluation, Prometheus has no alerts either.
+        has_evaluated = all(group["evaluationTime"] for group in query(host, "rules")["groups"])
+        has_scraped = query(host, "query?query=quorate_is_ready")["result"]
+        return active_alerts(host) if has_evaluated and has_scraped else "it has no data yet"
+
+    wait_until(f"all alerts on {host.name} have cleared", find_obstacle)
