@@ -21,11 +21,12 @@ from_debian() {
 }
 
 from_conda() {
-    local names action=create prefix=$target/tools/packaging
+    local names prefix=$target/tools/packaging
     mapfile -t names < <(missing "$@")
     ((${#names[@]} > 0)) || return 0
-    [[ ! -d $prefix/conda-meta ]] || action=install
-    micromamba "$action" --quiet --yes --prefix "$prefix" --channel conda-forge "${names[@]}"
+    # `micromamba create` would refuse a directory in which Debian's tools are already unpacked.
+    mkdir -p "$prefix/conda-meta"
+    micromamba install --quiet --yes --prefix "$prefix" --channel conda-forge "${names[@]}"
 }
 
 # Debian's packages of these tools would install and start services, so they are only unpacked.
