@@ -22,6 +22,11 @@ clean_up() {
     podman kill --all >/dev/null || true
     podman rm --all --depend --force --time 0 &>/dev/null || true
     end_all
+    # When a container has ended, its monitor runs podman once more, which would create its files again below the mount.
+    for _ in {1..300}; do
+        grep --quiet --no-messages --fixed-strings --file=<(echo "$directory/storage") /proc/[0-9]*/cmdline || break
+        sleep 0.1
+    done
     cd / && umount --lazy "$directory" && rmdir "$directory"
 }
 trap clean_up EXIT
