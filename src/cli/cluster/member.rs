@@ -191,7 +191,7 @@ impl From<CheckError> for Failure {
             CheckError::Client(error) => error.into(),
             CheckError::NoMember(_) => Failure::usage(error),
             CheckError::OldRelease(_) => Failure::refused(error),
-            CheckError::Timeout(_) => Failure::no_quorum(error),
+            CheckError::Restarted(_) | CheckError::Timeout(_) => Failure::no_quorum(error),
             CheckError::Diverged { .. } | CheckError::Split => Failure::not_verified(error),
         }
     }

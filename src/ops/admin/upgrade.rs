@@ -47,6 +47,11 @@ pub enum CheckError {
     )]
     OldRelease(ReplicaId),
     #[error(
+        "replica {0} has restarted during the check, so nothing is known about it: look for the \
+         cause in its log, and repeat this command"
+    )]
+    Restarted(ReplicaId),
+    #[error(
         "replica {0} has not computed a stable checkpoint in time, so nothing is known about it: \
          check 'quorate status', and repeat this command, if necessary with a longer --timeout"
     )]
@@ -64,11 +69,15 @@ pub async fn check_replica(
     timeout: Duration,
 ) -> Result<MatchedState, CheckError> {
     let deadline = Instant::now() + timeout;
-    let status_at = async |executed: Seq| loop {
+    let mut first_seen: Option<Instant> = None;
+    let mut status_at = async |executed: Seq| loop {
+        let observed = first_seen.map(|seen| seen.elapsed()).unwrap_or_default();
         let status = survey.statuses().await.remove(&replica);
         if let Ok(status) = status.ok_or(CheckError::NoMember(replica))? {
             require_sound(&status, replica)?;
+            require_uptime(&status, replica, observed)?;
             if status.is_voting() && status.executed >= executed.0 {
+                first_seen.get_or_insert_with(Instant::now);
                 return Ok(status);
             }
         }
@@ -115,6 +124,19 @@ fn require_sound(status: &NodeStatus, replica: ReplicaId) -> Result<(), CheckErr
     Ok(())
 }
 
+/// A replica forgets at a restart that it has fetched its state, so a fetched state would then pass
+/// for a computed one.
+fn require_uptime(
+    status: &NodeStatus,
+    replica: ReplicaId,
+    observed: Duration,
+) -> Result<(), CheckError> {
+    if Duration::from_millis(status.uptime_ms) < observed {
+        return Err(CheckError::Restarted(replica));
+    }
+    Ok(())
+}
+
 /// None if the replica has not computed a stable checkpoint at or after `first` yet.
 fn find_match(status: &NodeStatus, replica: ReplicaId, first: Seq) -> Option<MatchedState> {
     let fetched = status.since_start?.fetched;
@@ -152,6 +174,14 @@ mod tests {
             let fields = json!({ "stable": stable, "since_start": { "fetched": fetched } });
             assert_eq!(judged(fields).expect("no failure"), expected);
         }
+    }
+
+    #[test]
+    fn replica_must_have_run_throughout_the_check() {
+        let status = status_with(0, &json!({ "uptime_ms": 5_000 }));
+        let after = |seconds| require_uptime(&status, ReplicaId(0), Duration::from_secs(seconds));
+        assert!(after(4).is_ok());
+        assert!(matches!(after(6), Err(CheckError::Restarted(_))));
     }
 
     #[test]
