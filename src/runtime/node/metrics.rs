@@ -279,7 +279,7 @@ metrics! {
     proposal_waiting: Family<ProposalLabel, Gauge>,
     /// Peers that this replica is connected to
     connected_peers: Gauge,
-    /// 1 if this replica is connected to this other member, and 0 if not
+    /// 1 if this replica is connected to this other member and hears from it, and 0 if not
     peer_connected: Family<PeerLabel, Gauge>,
     /// Clients that are connected
     connected_clients: Gauge,
@@ -310,6 +310,15 @@ pub(super) struct Traffic {
     pub(super) refused: Vec<(&'static str, u64)>,
     /// Floods since the start, by member, and under `None` those of strangers.
     pub(super) floods: BTreeMap<Option<Principal>, u64>,
+}
+
+/// Whether a peer has sent anything lately. The connection alone proves little, because the kernel
+/// keeps it open for a process that hangs.
+fn is_heard(status: &NodeStatus, peer: ReplicaId) -> bool {
+    /// Even an idle replica sends its status about twice a second.
+    const MAX_SILENCE_MS: u64 = 10_000;
+    let seen = status.peers.iter().find(|seen| seen.id == peer.0);
+    seen.and_then(|seen| seen.last_seen_ago_ms).is_some_and(|ago| ago <= MAX_SILENCE_MS)
 }
 
 /// State of the connection to one peer.
@@ -391,14 +400,14 @@ impl Metrics {
         self.data_limit_bytes.set(signed(epoch.parameters.data_bytes));
         self.is_data_full.set(i64::from(status.is_data_full(epoch.parameters.data_bytes)));
         self.set_status(status);
-        self.set_traffic(traffic, epoch);
+        self.set_traffic(traffic, status, epoch);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)
             .expect("writing to a string does not fail");
         text
     }
 
-    fn set_traffic(&self, traffic: &Traffic, epoch: &ActiveEpoch) {
+    fn set_traffic(&self, traffic: &Traffic, status: &NodeStatus, epoch: &ActiveEpoch) {
         self.connected_clients.set(signed(traffic.clients));
         self.inbox_peer_messages.set(signed(traffic.inbox.peers));
         self.inbox_client_messages.set(signed(traffic.inbox.clients));
@@ -414,7 +423,8 @@ impl Metrics {
             let label = PeerLabel { peer: u64::from(peer.peer.0), name };
             // The other peers have left or not joined yet, so nobody should be alerted about them.
             if epoch.member(peer.peer).is_some() {
-                self.peer_connected.get_or_create(&label).set(i64::from(peer.is_connected));
+                let is_present = peer.is_connected && is_heard(status, peer.peer);
+                self.peer_connected.get_or_create(&label).set(i64::from(is_present));
             }
             self.outbox_bytes.get_or_create(&label).set(signed(peer.outbox_bytes));
             raise(&self.dropped_messages.get_or_create(&label), peer.dropped);

@@ -274,9 +274,11 @@ class Story:
 
     def recover_a_lost_disk(self):
         bolt = self.parties["bolt"]
+        # The dying disk first makes the replica hang, which leaves its connections open.
+        bolt.host.run("systemctl kill --signal STOP quorate")
+        self.expect_missing_replica("bolt")
         bolt.host.run("systemctl kill --signal KILL quorate && rm -r /var/lib/quorate/log")
         expect_alert(bolt.host, "QuorateReplicaDown")
-        self.expect_missing_replica("bolt")
         self.guide("runbooks.md").follow("Lost or restored disk")
 
     def catch_a_lying_replica(self):
