@@ -91,6 +91,8 @@ Next steps:
     quorate client add {name} {file} --allow rw:PREFIX --admin-key keys/admin.key
   When that is executed:
     quorate client join {name} --id N --dir {dir}
+If {name} exists already, and these keys are to replace its old ones, run this instead:
+    quorate client rotate {name} {file} --admin-key keys/admin.key
 "
         );
         globals.output().print(&text, &written)

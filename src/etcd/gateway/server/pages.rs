@@ -54,9 +54,9 @@ fn is_excluded(uri: &Uri, check: &str) -> bool {
 /// delete keys.
 fn obstacle(condition: Condition) -> Option<&'static str> {
     match condition {
-        Condition::Unavailable => {
-            Some("the cluster executes no requests: 'quorate status' names the cause")
-        }
+        Condition::Unavailable => Some(
+            "the cluster executes no requests of this gateway: its log and 'quorate status' name the cause",
+        ),
         Condition::Stalled => Some(stalls::ADVICE),
         Condition::Full | Condition::Healthy => None,
     }
