@@ -97,8 +97,8 @@ class Story:
     def admin_file(self, party, name):
         return self.admin_machine.path(f"/home/{party}/quorate/{name}")
 
-    def send_party_file(self, sender, receiver):
-        self.admin_machine.receive(self.admin_file(sender, f"{sender}.party"), f"/home/{receiver}/quorate", receiver)
+    def send_file(self, name, sender, receiver):
+        self.admin_machine.receive(self.admin_file(sender, name), f"/home/{receiver}/quorate", receiver)
 
     def as_admin(self, party, script):
         return self.admin_machine.run(f"cd quorate\n{script}", user=party)
@@ -146,7 +146,7 @@ class Story:
         guides = [self.create_party_file(party) for party in self.parties.values()]
         for sender in self.parties:
             for receiver in self.parties.keys() - {sender}:
-                self.send_party_file(sender, receiver)
+                self.send_file(f"{sender}.party", sender, receiver)
         return guides
 
     def start_replicas(self, founding_guides):
@@ -245,6 +245,18 @@ class Story:
             self.guide("keys.md").follow(section)
         self.parties["cora"].replica = 5
 
+    def lose_a_first_client(self):
+        self.as_admin("dune", "rm keys/client*.key config/client.toml")
+        guide = self.guide("keys.md").follow("Create the new keys")
+        self.send_file("dune.request", "dune", "acme")
+        guide.follow("Let the other party prepare the rotation")
+        self.send_file("change", "acme", "dune")
+        guide.follow("Sign it")
+        self.send_file("change", "dune", "acme")
+        guide.follow("Install the new keys")
+        self.as_admin("dune", "scp keys/client*.key root@dune.example:/etc/quorate/keys")
+        self.parties["dune"].host.run("systemctl restart quorate-ledger quorate-snapshots")
+
     def upgrade_from_the_previous_release(self):
         # The guides describe this release, so the cluster was founded with it, and first has to roll back.
         for party in self.parties.values():
@@ -316,7 +328,7 @@ class Story:
 
         echo = self.create_party("echo", max(party.replica for party in self.parties.values()) + 1)
         founding = self.create_party_file(echo)
-        self.send_party_file("echo", "acme")
+        self.send_file("echo.party", "echo", "acme")
         guide = self.guide("members.md", {"acme/12": lambda: self.last_proposal, "--replica 6": f"--replica {echo.replica}"})
         guide.follow("Propose the replacement")
         echo.host.receive(self.admin_file("acme", "config/cluster.toml"), "/etc/quorate")
@@ -365,9 +377,12 @@ class Story:
         # echo is gone for good, so the other three invite fern.
         fern = self.create_party("fern", replica=3)
         guides["fern"] = self.guide("restore.md", acme=fern)
+        self.admin_machine.run("mkdir -p old-quorate/config", user="fern")
+        old_file = self.admin_machine.path("/home/acme/old-quorate/config/cluster.toml")
+        self.admin_machine.receive(old_file, "/home/fern/old-quorate/config", "fern")
         for party in self.parties.values():
             party.host.run("mkdir -p /var/backups/quorate")
-            for owner, name in [(acme, "acme.snapshot"), (bolt, "bolt.snapshot"), (acme, "old-cluster.toml")]:
+            for owner, name in [(acme, "acme.snapshot"), (bolt, "bolt.snapshot")]:
                 if owner is not party:
                     party.host.receive(owner.host.path(f"/var/backups/quorate/{name}"), "/var/backups/quorate")
         founding_guides = self.create_and_exchange_party_files()
@@ -391,6 +406,7 @@ class Story:
         """The chapters after the cluster is set up. Only the upgrade needs the packages."""
         yield self.overlook_a_proposal
         yield self.renew_each_kind_of_key
+        yield self.lose_a_first_client
         if self.options.packages:
             yield self.upgrade_from_the_previous_release
         yield self.notice_a_refused_gateway
