@@ -24,6 +24,7 @@ clean_up() {
     end_all
     # When a container has ended, its monitor runs podman once more, which would create its files again below the mount.
     for _ in {1..300}; do
+        # shellcheck disable=SC2062 # The pattern comes from a pipe, so that grep does not find its own command line.
         grep --quiet --no-messages --fixed-strings --file=<(echo "$directory/storage") /proc/[0-9]*/cmdline || break
         sleep 0.1
     done
