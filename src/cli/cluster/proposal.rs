@@ -11,7 +11,7 @@ use quorate_admin::governance::{
     AdminKey, ModuleFile, OversizedProposal, ProposalReport, PublicFile, Review, fetch_all,
 };
 use quorate_config::ClusterFile;
-use quorate_message::{AdminVerdict, ProposalId, SignedProposal};
+use quorate_message::{AdminVerdict, ProposalId, ProposalStatus, SignedProposal};
 use serde::Serialize;
 use std::fmt;
 use std::path::PathBuf;
@@ -209,10 +209,13 @@ impl Voting {
         };
         let was_shown = verdict == AdminVerdict::Approve && digest.is_none();
         if was_shown {
-            print_approvals(globals, &report)
-        } else {
-            print_proposal(globals, &report, &file)
+            return print_approvals(globals, &report);
         }
+        print_proposal(globals, &report, &file)?;
+        if verdict == AdminVerdict::Withdraw && report.status == Some(ProposalStatus::Open) {
+            note!("Your party has declined, which is final. The others can still approve.");
+        }
+        Ok(())
     }
 }
 
