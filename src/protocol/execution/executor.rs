@@ -35,13 +35,15 @@ use std::sync::Arc;
 pub struct Agreed {
     /// The last executed sequence number.
     pub seq: Seq,
-    /// The agreed time after it. It decreases only after wrong clocks (TM-6).
+    /// The cluster's clock after that batch, which follows the batches' timestamps. It goes back
+    /// only to correct the effect of wrong clocks (TM-6).
     pub time: Timestamp,
     /// The hash chain of all executed batches.
     pub chain: Digest,
     /// The plan for the next epoch.
     pub next_epoch: NextEpoch,
-    /// The number of executed changes (GV-7).
+    /// How many changes to the cluster, such as to its members or clients, have been executed
+    /// (GV-7).
     pub changes: u64,
     pub time_correction: TimeCorrection,
 }
@@ -52,7 +54,7 @@ pub struct OperationReply {
     /// The process that sent the operation.
     pub to: ClientProcess,
     pub number: RequestNumber,
-    /// The batch that executed the operation, this one or an earlier one.
+    /// The batch that executed the operation, which may be an earlier one than the current batch.
     pub seq: Seq,
     /// The digest of the executed operation (CL-2).
     pub operation: Digest,
@@ -64,12 +66,12 @@ pub struct OperationReply {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExecutedItem {
     pub key: ItemKey,
-    /// The last number of the request.
+    /// The number of the last operation in the request.
     pub last: u64,
     pub operations: u64,
     pub bytes: usize,
     pub outcome: ItemOutcome,
-    /// What a request has counted towards its batch (NC-9).
+    /// The work that executing the request took, which counts towards the batch's cap (NC-9).
     pub work: Work,
 }
 
@@ -91,15 +93,17 @@ impl ExecutedItem {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ItemOutcome {
     Executed,
-    /// All numbers of the request were executed before, or have expired. It has no effect (CL-5).
+    /// All operations of the request were executed before, or have expired, so the request has no
+    /// effect (CL-5).
     Repeated,
-    /// The request's key is not its client's (CM-2).
+    /// The key that signed the request is not a valid key of the client that it names (CM-2).
     Unsigned,
     /// The batch had reached its cap of work. The request must be ordered again (NC-9).
     Skipped,
 }
 
-/// How long a client with this debt must wait until the operations of a lane are accepted.
+/// How long a rate-limited client with this debt must wait until its operations in a lane are
+/// accepted again. The control lane carries lease renewals, which tolerate more debt.
 fn wait_in_lane(debt: Debt, lane: Lane) -> Span {
     match lane {
         Lane::Control => debt.wait_for_renewals(),
@@ -118,11 +122,11 @@ pub struct BatchOutcome {
     pub operations: Vec<ExecutedOperation>,
     /// Whether the batch may have changed the plan for the next epoch.
     pub planned: bool,
-    /// The changes that commands made.
+    /// The changes to the cluster that governance commands in this batch have made.
     pub changes: Vec<ChangeRecord>,
-    /// The clients of which sessions or numbers have expired (CL-15).
+    /// The clients for which the batch has evicted a session, or dropped stored results (CL-15).
     pub expired: BTreeSet<ClientId>,
-    /// Whether the batch changed clients.
+    /// Whether the batch added or changed any registered client.
     pub changed_clients: bool,
     /// Whether a timer report had an effect.
     has_reports: bool,
@@ -150,13 +154,15 @@ pub struct Executor {
     /// The configuration of the epoch to which the next batch belongs. The state has it under
     /// [`CONFIGURATION`].
     configuration: Configuration,
-    /// Whether the genesis has an origin. The state does not tell that in version 3.
+    /// Whether the cluster was restored from a backup, as its genesis says. We keep this here
+    /// because a state of protocol version 3 does not record it.
     is_restored: bool,
     lacks_base: bool,
 }
 
 impl Executor {
-    /// Creates the state of a new cluster. For a restored one, it is only a placeholder: see
+    /// Creates the first state of a new cluster. A cluster that was restored from a backup begins
+    /// with the backup's data instead, so there the result is only a placeholder: see
     /// [`Executor::lacks_base`].
     pub fn genesis(genesis: &VerifiedGenesis, service: Arc<dyn RawService>) -> Executor {
         let state = State::genesis(Arc::clone(&service), limits(&genesis.parameters), []);
@@ -167,8 +173,8 @@ impl Executor {
         Executor { lacks_base, ..Executor::first(genesis, service, state, clients) }
     }
 
-    /// Creates the first state of a restored cluster (RS-5). The base has the digest that the
-    /// genesis names.
+    /// Creates the first state of a restored cluster from its **base**, the data of the backup
+    /// (RS-5). The caller must have checked that the base has the digest that the genesis names.
     pub fn on_base(
         genesis: &VerifiedGenesis,
         service: Arc<dyn RawService>,
@@ -181,8 +187,8 @@ impl Executor {
         Ok(Executor::first(genesis, service, state, clients))
     }
 
-    /// Whether the cluster was restored, and this is not its state. Then nothing may be executed on
-    /// it (RS-6).
+    /// Whether this is only a placeholder, because the cluster was restored from a backup whose
+    /// data this executor does not have. Nothing may be executed on a placeholder (RS-6).
     pub fn lacks_base(&self) -> bool {
         self.lacks_base
     }
@@ -245,18 +251,18 @@ impl Executor {
         &self.configuration
     }
 
-    /// Whether an announcement of a key would have an effect now.
+    /// Whether a replica's announcement of its next voting key would have an effect now.
     pub fn accepts_next_key(&self, next: &NextKey, now: Timestamp) -> bool {
         self.agreed.next_epoch.accepts(next, &self.configuration, now)
     }
 
-    /// Returns the plan for the end of an epoch, if the state is in that epoch.
+    /// Returns the plan for the epoch that follows `epoch`, if the state is still in `epoch`.
     pub fn plan_of(&self, epoch: Epoch) -> Option<&NextEpoch> {
         (self.configuration.epoch == epoch).then_some(&self.agreed.next_epoch)
     }
 
-    /// Returns the plan for the next epoch, unless the state is outdated. An outdated
-    /// state may list a member's number for a replica that never joined.
+    /// Returns the plan for the next epoch, unless the state is from an epoch before `epoch`. Such
+    /// an old plan may list a replica that never joined, under an id that now belongs to a member.
     pub fn present_plan(&self, epoch: Epoch) -> Option<&NextEpoch> {
         (self.configuration.epoch >= epoch).then_some(&self.agreed.next_epoch)
     }
@@ -285,7 +291,8 @@ impl Executor {
             self.agreed.time = self.agreed.time.max(batch.time());
             self.execute_requests_and_keys(batch, &mut executed);
 
-            // Reports come last, so that a lease that is renewed in this batch does not expire.
+            // Timer reports, which expire leases, come last, so that a lease that is renewed in
+            // this batch does not expire.
             self.execute_reports(batch, &mut executed);
         }
         executed.expired = self.state.take_expired_clients();
@@ -302,10 +309,12 @@ impl Executor {
         executed
     }
 
-    /// Lets the history of a key tell which changes are from before a restore (HI-5).
+    /// Records the store's revision in a cluster that was restored from a backup, so that the
+    /// history of a key can mark the changes from before the restore (HI-5).
     ///
-    /// This waits for the first batch of an epoch, because old releases may execute the switch
-    /// itself, and must arrive at the same state.
+    /// We do this in the first batch of an epoch, and not at the switch to the protocol version
+    /// that introduced it. Old releases may still execute that switch, and must arrive at the same
+    /// state.
     fn note_restore(&mut self) {
         let Agreed { seq, time, .. } = self.agreed;
         let Configuration { start, parameters, .. } = &self.configuration;
@@ -337,7 +346,8 @@ impl Executor {
     }
 
     fn execute_reports(&mut self, batch: &Batch, executed: &mut BatchOutcome) {
-        // Reports have a cap of their own. Otherwise a busy client could keep all leases alive.
+        // Timer reports have a work cap of their own. If they shared the cap of the requests, a
+        // busy client could use it up in every batch, and no lease would ever expire.
         let cap = executed.work.plus(BATCH_CAP);
         for item in batch.items() {
             let BatchItem::TimerReport(report) = item else { continue };
@@ -346,11 +356,13 @@ impl Executor {
         }
     }
 
-    /// Executes an announcement that has an effect. With its first one, a learner joins.
+    /// Executes a replica's accepted announcement of its next voting key. A learner becomes a
+    /// member of the next epoch with its first announcement.
     fn announce(&mut self, next: &NextKey) {
         let Agreed { seq, time, chain, .. } = self.agreed;
-        // An approval to cancel the admission must not remove a member. Nor may an approval to
-        // remove a party leave it this replica (GV-8).
+        // When a learner joins, earlier proposals about the members become stale (GV-8). Otherwise
+        // an approval to cancel the learner's admission would now remove a member, and an approval
+        // to remove the learner's party would leave this replica in the cluster.
         if self.agreed.next_epoch.learner(next.replica).is_some() {
             self.state.with_registry(Moment { seq, time }, |registry| {
                 staleness::record(registry, chain, vec![Subject::Members].into());
@@ -371,23 +383,25 @@ impl Executor {
                 || self.open_time(replica, report.future_time).is_some())
     }
 
-    /// Returns what a replica with this clock must report, if anything (TM-6).
+    /// Returns the report that a replica must send if the agreed time is too far ahead of its
+    /// clock, unless such a report would not count now (TM-6).
     ///
-    /// A correct backup accepts times up to the tolerance ahead, and correct clocks differ by as
-    /// much again.
+    /// The limit is twice the tolerance, because a correct backup accepts timestamps up to one
+    /// tolerance ahead of its clock, and correct clocks may differ by another.
     pub fn future_time(&self, by: ReplicaId, clock: Timestamp) -> Option<FutureTime> {
         let Agreed { time, time_correction, .. } = &self.agreed;
         let is_future = time.minus(self.configuration.parameters.time_tolerance.times(2)) > clock;
         self.open_time(by, is_future.then(|| time_correction.report_of(*time)))
     }
 
-    /// Returns a reported time if it would count now.
+    /// Returns a replica's report that the agreed time is in the future, if the report would count
+    /// now.
     fn open_time(&self, by: ReplicaId, reported: Option<FutureTime>) -> Option<FutureTime> {
         reported.filter(|time| self.agreed.time_correction.accepts(by, *time, self.agreed.time))
     }
 
-    /// Executes a report of timers until the batch has reached this work. Its replica repeats the
-    /// rest.
+    /// Executes a replica's report that timers have ended, stopping once the batch's work reaches
+    /// `cap`. The replica will report the remaining timers again.
     fn execute_report(
         &mut self,
         report: &TimerReport,
@@ -423,8 +437,9 @@ impl Executor {
         }
     }
 
-    /// Sets the agreed time back, and with it each time that the protocol has stored. So every wait
-    /// keeps the rest that it had, and nothing that has expired returns. Returns the step.
+    /// Sets the agreed time back, and returns by how much. Each time that the protocol has stored
+    /// moves by the same step, so every wait keeps its remaining duration, and nothing that has
+    /// expired becomes valid again.
     fn set_time_back(&mut self, time: Timestamp) -> Span {
         let step = std::mem::replace(&mut self.agreed.time, time).distance(time);
         self.agreed.next_epoch.set_time_back(step);
@@ -432,8 +447,9 @@ impl Executor {
         self.state.set_time_back(moment, step);
         self.state.with_registry(moment, |registry| {
             entries::set_time_back(registry, step);
-            // The expiry of a proposal is signed, and cannot move. So all proposals so far become
-            // stale.
+            // The expiry time of an administrator's proposal is signed, so we cannot move it.
+            // Instead, all proposals so far become stale, which means that they can no longer be
+            // executed.
             staleness::record(registry, self.agreed.chain, vec![Subject::Time].into());
         });
         step
@@ -448,9 +464,11 @@ impl Executor {
         self.state.client(client).is_some_and(|client| client.signs_with(key, self.agreed.time))
     }
 
-    /// Requires that some number of a request may still be executed (CL-12).
+    /// Requires that the request is signed with its client's key, and that at least one of its
+    /// operations may still be executed (CL-12).
     ///
-    /// A session that is born in the future counts as open: this replica may be behind.
+    /// A session is named after a sequence number. If this replica has not reached that number, the
+    /// session counts as open, because the replica may be behind.
     pub fn require_open(&self, request: &Request) -> Result<(), Reject> {
         if !self.is_signed(request) {
             return Err(Reject::UnknownClient);
@@ -471,8 +489,9 @@ impl Executor {
         }
     }
 
-    /// Executes a whole request, unless the batch has reached its cap. The work of one request is
-    /// bounded by its client's debt (WK-2), and its results by the room in its session (CL-8).
+    /// Executes a whole request, unless the batch has reached its cap of work. A single request
+    /// cannot be too expensive either: its client's rate limit bounds its work (WK-2), and the
+    /// space in its session bounds its results (CL-8).
     fn execute_request(&mut self, request: &Request, executed: &mut BatchOutcome) -> ItemOutcome {
         match self.require_open(request) {
             Err(Reject::UnknownClient) => ItemOutcome::Unsigned,
@@ -489,7 +508,8 @@ impl Executor {
         }
     }
 
-    /// Makes a limited client pay for the room that its request takes in the ledger (WK-2).
+    /// Executes the request of a rate-limited client, and charges the client for the space that the
+    /// request takes in the ledger (WK-2). The charge is a **debt**, which shrinks as time passes.
     fn apply_and_charge_for_size(
         &mut self,
         request: &Request,
@@ -503,20 +523,23 @@ impl Executor {
         self.apply(request, executed);
         self.state.set_prepaid(Span::ZERO);
 
-        // A request that found no room in its session stays open, so a faulty primary can order it
-        // again and again. It must not raise a debt that lasts long after its term.
+        // A request that was refused for lack of space in its session can be ordered again, and a
+        // faulty primary could do so endlessly to run up the client's debt. So we don't charge for
+        // a request that a correct primary would have held back because of that debt.
         if wait_in_lane(debt, Lane::of(&request.operations)) == Span::ZERO {
             let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
             self.state.raise_debt(&moment, request.client, least_debt);
         }
     }
 
-    /// The debt of a client with a maximum rate, at the agreed time.
+    /// If the client has a maximum rate, returns its debt at the agreed time: how long it takes
+    /// until its token bucket is full again (WK-2).
     pub fn debt_if_limited(&self, client: ClientId) -> Option<Debt> {
         self.state.debt_if_limited(client, self.agreed.time)
     }
 
-    /// For how long after the agreed time a correct primary holds back a queue (SC-4).
+    /// For how long, from the agreed time on, a correct primary holds back a client's requests in
+    /// this lane because the client has exceeded its rate (SC-4).
     pub fn wait_for_debt(&self, client: ClientId, lane: Lane) -> Span {
         // The replica asks this for each waiting client at each batch. Few clients are in debt, so
         // we test that first, and save the lookup of their rights.
@@ -542,8 +565,8 @@ impl Executor {
         let current = &self.configuration;
         let log = &mut executed.changes;
         let execute_command = |operation: &[u8], registry: &mut Registry<'_>| {
-            // Only more than `f` faulty replicas can get a malformed command decided. It then goes
-            // to the service, like any other bytes.
+            // Correct replicas refuse to order a malformed command, so one can get here only if
+            // more than `f` replicas are faulty. It then goes to the service, like any other bytes.
             let command = Command::from_operation(operation)?.ok()?;
             let mut governance = Governance { registry, plan, current, chain, count, log };
             Some(wire::encode(&governance.execute(command, request.client, request.key)))
@@ -556,7 +579,9 @@ impl Executor {
                 ExecutionOutcome::Refused(refusal) => {
                     (moment.seq, result.operation, ReplyOutcome::Refused(refusal))
                 }
-                // A stored result is sent again only to a client that asks for it, and pays (LI-2).
+                // We don't answer an operation that was executed before. Its stored result is sent
+                // again only when the client asks, so that the client's budget pays for the
+                // response (LI-2).
                 ExecutionOutcome::Repeated | ExecutionOutcome::Acknowledged => continue,
             };
             let to = request.process();
@@ -566,8 +591,9 @@ impl Executor {
         self.take_operations(executed, Some(earlier_changes));
     }
 
-    /// Takes the traced steps of one item. A request has at most one command (GV-1); `change` is
-    /// the index of the change that it may have made.
+    /// Moves the traced steps of one batch item into `executed.operations`. A request has at most
+    /// one governance command (GV-1). If that command made a change, `change` is its index in
+    /// `executed.changes`.
     fn take_operations(&mut self, executed: &mut BatchOutcome, change: Option<usize>) {
         let Agreed { seq, time, .. } = self.agreed;
         for ExecutionStep { cause, writes } in self.state.take_steps() {

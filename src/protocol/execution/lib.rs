@@ -1,8 +1,9 @@
 //! What a decided batch does to the replicated state. **A mistake here makes replicas diverge, or
 //! lets someone change the cluster without approval.**
 //!
-//! Replicas and the offline verifier of ledgers both run the [`Executor`]. So a protocol version
-//! freezes every result of this crate.
+//! Replicas and the offline verifier of ledgers both run the [`Executor`], and must get the same
+//! results even if they are different releases. So no result of this crate may change within a
+//! protocol version.
 //!
 //! # Invariants
 //!

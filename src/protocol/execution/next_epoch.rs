@@ -21,7 +21,8 @@ use quorate_state::Owner;
 /// A member of the next epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 struct Planned {
-    /// The member, with the key that it will have as agreed so far.
+    /// The member, with its voting key for the next epoch. Until it announces a new key, that is
+    /// its current one.
     member: Member,
     owner: Owner,
     has_announced: bool,
@@ -36,18 +37,20 @@ struct Planned {
 struct Loss {
     /// The agreed time.
     at: Timestamp,
-    /// How long no other loss of the replica is accepted.
+    /// For how long after this loss the replica's next report of a lost disk is refused.
     pause: Span,
 }
 
-/// Maximum pause between two lost disks of a replica.
+/// The longest that a replica must wait after one lost disk before it may report another.
 const MAX_PAUSE: Span = Span::seconds(7 * 24 * 3600);
 
-/// For so long, an epoch waits for the keys of all members before it ends with those of a quorum. A
-/// faulty primary may withhold keys until the others suspect it.
+/// How long an ending epoch waits for all members to announce their next keys, before a quorum of
+/// keys is enough. The wait is long because a faulty primary may withhold announcements until the
+/// other replicas suspect it.
 const KEY_WAIT: Span = Span::seconds(120);
 
-/// After this time without a lost disk, the shortest pause applies again.
+/// Once a replica has kept its disk for this long, the pause after its next loss is the shortest
+/// one again, instead of doubling.
 const FORGIVEN_AFTER: Span = Span::seconds(30 * 24 * 3600);
 
 impl Planned {
@@ -76,8 +79,9 @@ impl Planned {
         self.last_loss.is_none_or(|loss| time.0 >= loss.at.0.saturating_add(loss.pause.0))
     }
 
-    /// The pause after a lost disk at this time. It doubles with each loss, because a faulty
-    /// replica may claim lost disks to end epochs.
+    /// How long the replica must wait before it may report another lost disk, if it loses one at
+    /// this time. The pause doubles with each loss, because a faulty replica could otherwise end
+    /// one epoch after another by claiming lost disks.
     fn next_pause(&self, time: Timestamp, parameters: &Parameters) -> Span {
         let shortest = parameters.recovery_spacing;
         let recent = self.last_loss.filter(|loss| time.distance(loss.at) < FORGIVEN_AFTER);
@@ -91,15 +95,17 @@ pub struct NextEpoch {
     members: List<Planned>,
     /// New replicas that copy the state. They become members when they announce a key.
     learners: List<Learner>,
-    /// The number of first members. Cluster files list them for ever, so their numbers stay in use.
+    /// How many members the cluster was founded with. Cluster files list the founding members for
+    /// ever, so their ids are never given out again.
     first_members: u16,
-    /// The members that left with the epoch before. Their numbers are still in use.
+    /// The members that were removed at the end of the previous epoch. Messages may still refer to
+    /// them, so their ids cannot be reused yet (EP-12).
     left: List<ReplicaId>,
-    /// The identity keys of all members that ever left. They cannot return with the same key: old
-    /// messages would tell them that they have left.
+    /// The identity keys of all members that were ever removed. A new replica may not reuse such a
+    /// key, because old messages about the removal would make it believe that it has been removed.
     former_identities: List<PublicKey>,
     parameters: Parameters,
-    /// The time of the first change that ends the current epoch.
+    /// The agreed time of the first change that requires the current epoch to end.
     ends_since: Option<Timestamp>,
     /// The last number of the current epoch, once it is known.
     end: Option<Seq>,
@@ -127,7 +133,7 @@ impl NextEpoch {
         self.end
     }
 
-    /// Whether a change ends the current epoch.
+    /// Whether a change has been executed that requires the current epoch to end.
     pub fn is_ending(&self) -> bool {
         self.ends_since.is_some()
     }
@@ -148,12 +154,12 @@ impl NextEpoch {
         self.parameters
     }
 
-    /// The new members, and others with a new disk.
+    /// The members of the next epoch that are new, or that have lost their disk in this epoch.
     pub fn joined(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|planned| planned.has_new_disk).map(|planned| &planned.member)
     }
 
-    /// The replicas that may join.
+    /// The learners: new replicas that have been admitted, but are not members yet.
     pub fn learners(&self) -> &[Learner] {
         &self.learners
     }
@@ -166,8 +172,8 @@ impl NextEpoch {
         self.learners.iter().find(|learner| learner.id == replica)
     }
 
-    /// Returns the key that a replica will have in the next epoch, as agreed so far. A replica that
-    /// may join has its identity key in this place.
+    /// Returns the voting key that a replica will have in the next epoch, as agreed so far. A
+    /// learner has no voting key yet, so its identity key is returned instead.
     pub fn key_of(&self, replica: ReplicaId) -> Option<PublicKey> {
         self.planned(replica)
             .map(|planned| planned.member.key)
@@ -185,7 +191,8 @@ impl NextEpoch {
         Some(Timestamp(loss.at.0.saturating_add(loss.pause.0)))
     }
 
-    /// Follows a correction of the agreed time (TM-6).
+    /// Moves the stored times back by the same step as the agreed time, so that no wait gets longer
+    /// (TM-6).
     pub(crate) fn set_time_back(&mut self, step: Span) {
         let losses = self.members.0.iter_mut().filter_map(|planned| planned.last_loss.as_mut());
         for time in losses.map(|loss| &mut loss.at).chain(&mut self.ends_since) {
@@ -193,12 +200,12 @@ impl NextEpoch {
         }
     }
 
-    // Announcements.
+    // Announcements of voting keys for the next epoch.
 
     /// Whether an announcement has an effect if it is executed now.
     pub fn accepts(&self, next: &NextKey, current: &Configuration, time: Timestamp) -> bool {
-        // A peer could otherwise replay an old announcement, and so bring back a key whose secret
-        // is gone (EP-3).
+        // An announcement must name the key that it replaces. A peer could otherwise replay an old
+        // announcement, and so bring back a key whose secret has been erased (EP-3).
         if self.key_of(next.replica) != Some(next.replaces) {
             return false;
         }
@@ -206,8 +213,8 @@ impl NextEpoch {
             return self.accepts_joining(next, current);
         };
 
-        // The verifier has checked the signature with the key that the announcement names. Only
-        // the state knows whether that key is the member's.
+        // The verifier has only checked the signature against the identity key that the
+        // announcement itself names. We must still check that this key belongs to the member.
         if planned.member.identity != next.identity {
             return false;
         }
@@ -215,20 +222,22 @@ impl NextEpoch {
             return !planned.has_announced;
         }
 
-        // A second loss in one epoch only replaces the key. That epoch is ending anyway.
+        // If the replica loses its disk again in the same epoch, we only replace its key. No limit
+        // applies, because the epoch is ending anyway.
         if planned.has_new_disk {
             return true;
         }
 
-        // The next epoch needs a quorum without those that may still be fetching the state (EP-12).
+        // Members with a new disk or address may be unavailable when the next epoch begins. The
+        // others must still be a quorum, so at most `f` members may be in that position (EP-12).
         let absent = self.members.iter().filter(|planned| planned.may_be_absent(current)).count();
         let has_room = planned.may_be_absent(current)
             || self.committee().is_some_and(|committee| absent < committee.faults());
         has_room && planned.may_lose_disk(time)
     }
 
-    /// Whether an announcement lets a learner join. Like one that lost its disk, it has
-    /// no voting key yet.
+    /// Whether an announcement makes a learner a member of the next epoch. A learner has no voting
+    /// key yet, so it announces its first key as if it had lost its disk.
     fn accepts_joining(&self, next: &NextKey, current: &Configuration) -> bool {
         let is_admitted =
             self.learner(next.replica).is_some_and(|learner| learner.identity == next.identity);
@@ -324,7 +333,8 @@ impl NextEpoch {
         Ok(())
     }
 
-    /// Keeps a party that leaves from returning with a replica that was admitted earlier.
+    /// Drops the learners of a party that is being removed. The party could otherwise return to the
+    /// cluster through a replica that was admitted earlier (GV-5).
     pub(crate) fn cancel_admissions(&mut self, party: &Name) {
         self.learners.0.retain(|learner| learner.owner.party() != Some(party));
     }
@@ -401,28 +411,30 @@ impl NextEpoch {
         has_name.map_or(Ok(()), |(other, _)| Err(CommandRefusal::NameInUse(other)))
     }
 
-    /// The members if all replicas join that may.
+    /// The committee that the cluster would have if all learners joined.
     fn largest_committee(&self) -> Option<Committee> {
         let additional = self.learners.iter().filter(|learner| learner.replaces.is_none());
         let members = self.members.iter().map(|planned| planned.member.id);
         Committee::of(members.chain(additional.map(|learner| learner.id)))
     }
 
-    /// Whether the plans differ at most in the replicas that may join.
+    /// Whether the two plans have the same members and parameters. A change to the learners alone
+    /// does not end the epoch.
     fn has_same_rules(&self, other: &NextEpoch) -> bool {
         self.members == other.members && self.parameters == other.parameters
     }
 
-    /// The members of the next epoch, if their number is allowed.
+    /// The committee of the next epoch, or `None` if a cluster cannot have that many members.
     fn committee(&self) -> Option<Committee> {
         Committee::of(self.members.iter().map(|planned| planned.member.id))
     }
 
     /// Checks whether the next epoch may follow the current one.
     ///
-    /// A quorum of the current members certifies the last state. At most `f` of them may leave: so
-    /// one that is correct stays and has the state. And the next epoch still has a quorum without
-    /// the members that are new, lost their disk or moved to another address.
+    /// A quorum of the current members certifies the epoch's last state, so at least `f + 1`
+    /// correct members have it. At most `f` members may leave, so that one of those stays. The next
+    /// epoch must also have a quorum without the members that are new, have lost their disk or have
+    /// moved to another address.
     fn check(&self, current: &Configuration) -> Result<(), CommandRefusal> {
         let committee = self.committee().ok_or(CommandRefusal::Size)?;
         let left = current.members.iter().filter(|member| self.planned(member.id).is_none());
@@ -442,13 +454,16 @@ impl NextEpoch {
 
     // The end of the epoch.
 
-    /// Sets the end of the epoch after the batch `at`, if a change ends it (EP-16).
+    /// Fixes the last number of the epoch, if a change requires the epoch to end (EP-16). `at` is
+    /// the batch that has just been executed.
     ///
-    /// It waits a while for the keys of all members. A member without a new key keeps its current
-    /// one in the next epoch, so it could still sign in this one. Without a quorum of new keys, too
-    /// few members may be running to begin the next epoch.
+    /// We first wait a while for all members to announce their next keys. A member that announces
+    /// none keeps its current key, which could then still sign for the old epoch. Even after the
+    /// wait, we require a quorum of new keys, because otherwise too few members may be running to
+    /// begin the next epoch.
     pub(crate) fn update_end(&mut self, at: Seq, time: Timestamp, current: &Configuration) {
-        // Replicas limit their votes by the end, so it never moves once it is fixed.
+        // Replicas rely on the end to know where to stop voting, so it never moves once it is
+        // fixed.
         if self.end.is_some() {
             return;
         }
@@ -461,7 +476,7 @@ impl NextEpoch {
             && self.committee().is_some_and(|next| announced >= next.quorum());
         if is_overdue || announced == self.members.len() {
             // A replica that has not executed this batch may already vote up to a window above it.
-            // An earlier end could be passed unknowingly.
+            // If the end were any earlier, that replica could vote beyond the end without knowing.
             self.end = Some(current.checkpoint_from(at.plus(current.parameters.window)));
         }
     }
@@ -496,7 +511,9 @@ impl NextEpoch {
         })
     }
 
-    /// The first primary of the next epoch: another one than before, which can propose at once.
+    /// Chooses the first primary of the next epoch. The members take turns by epoch number, but we
+    /// skip those that are new, have lost their disk or have moved, because they may not be able to
+    /// propose yet (EP-17).
     fn first_primary(&self, epoch: Epoch, current: &Configuration) -> ReplicaId {
         let size = self.members.len();
         let turn = usize::try_from(epoch.0 % size as u64).expect("less than 128");

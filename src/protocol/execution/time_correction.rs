@@ -1,21 +1,24 @@
-//! Decides when the agreed time is set back, because wrong clocks have moved it ahead (TM-6).
+//! Decides when to set the agreed time back, after wrong clocks have moved it into the future
+//! (TM-6). The agreed time is the cluster's clock, which follows the timestamps of the batches.
 //!
-//! The times of batches cannot tell: a faulty primary can make them alternate. So the members
-//! report what their own clocks say, and with correct clocks the agreed time never goes back.
+//! Those timestamps cannot show that the agreed time is wrong, because a faulty primary can make
+//! them jump back and forth. Instead, each member reports when the agreed time is far ahead of its
+//! own clock, and a quorum of reports sets the time back. With correct clocks, that never happens.
 
 use bincode::{Decode, Encode};
 use quorate_core::types::{ReplicaId, Span, Timestamp};
 use quorate_core::wire::List;
 use quorate_message::FutureTime;
 
-/// Agreed time for which a report counts. Clocks that were wrong on different days must not add up.
+/// For how long a report counts, in agreed time. Without this limit, clocks that were wrong on
+/// different days could add up to a quorum.
 const REPORT_LIFETIME: Span = Span::seconds(60);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub struct TimeCorrection {
     /// How often the agreed time was set back.
     corrections: u64,
-    /// The latest report of each member since then, in this epoch.
+    /// The latest report of each member since the last correction, within this epoch.
     reports: List<(ReplicaId, Timestamp)>,
 }
 
@@ -24,7 +27,7 @@ fn is_recent(reported: Timestamp, agreed: Timestamp) -> bool {
 }
 
 impl TimeCorrection {
-    /// The report that this agreed time is in the future.
+    /// Builds the report with which a member says that this agreed time is in the future.
     pub(super) fn report_of(&self, time: Timestamp) -> FutureTime {
         FutureTime { time, corrections: self.corrections }
     }
@@ -62,7 +65,7 @@ impl TimeCorrection {
 mod tests {
     use super::*;
 
-    /// Simulated runs are too short for a report to expire.
+    /// The simulator does not cover this, because its runs are too short for a report to expire.
     #[test]
     fn reports_add_up_only_within_their_lifetime() {
         let first = Timestamp(1_000);

@@ -1,4 +1,5 @@
-//! The addresses of replicas. The state and `cluster.toml` accept the same ones.
+//! Validates the addresses of replicas. The replicated state and `cluster.toml` both use these
+//! checks, so they accept the same addresses.
 
 use std::net::Ipv6Addr;
 

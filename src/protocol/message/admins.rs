@@ -13,9 +13,9 @@ pub const MAX_ADMINS: usize = quorate_state::policy::MAX_PARTIES;
 /// The administrators, who approve changes (GV-1).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub struct Admins {
-    /// Their keys.
+    /// The administrators' public keys.
     pub keys: List<PublicKey>,
-    /// Their names, in the same order.
+    /// The administrators' names, in the same order as `keys`.
     pub names: List<Name>,
     /// How many of them must approve a change.
     pub needed: u16,
@@ -37,8 +37,9 @@ impl Admins {
         self.names.iter().position(|listed| listed == name)
     }
 
-    /// The owner of a first replica or client: the administrator with its name, or else the only
-    /// one (CM-6).
+    /// The owner of a replica or client that the genesis lists under this name: the administrator
+    /// with the same name, or else the sole administrator if there is only one, or else nobody
+    /// (CM-6).
     pub fn owner_of(&self, name: &Name) -> Owner {
         match &self.names[..] {
             [only] => Owner::Party(only.clone()),
@@ -47,7 +48,8 @@ impl Admins {
         }
     }
 
-    /// Whether the names and keys are valid and distinct, and enough to approve a change.
+    /// Whether the names and keys are valid and distinct, and there are enough administrators to
+    /// give the `needed` approvals. An empty list that needs no approvals is valid, too.
     pub fn are_valid(&self) -> bool {
         let distinct: BTreeSet<&PublicKey> = self.keys.iter().collect();
         let are_listed = self.keys.iter().all(|key| key.listed().is_ok());

@@ -11,16 +11,18 @@ use quorate_core::wire::Blob;
 use quorate_state::{KeyRange, Policy, Rights};
 use std::fmt;
 
-/// How many changes may follow the basis of a proposal. The state remembers no older basis.
+/// How many changes may be executed after the basis of a proposal before the proposal becomes
+/// stale. The replicated state keeps no more history than that.
 pub const MAX_LATER_CHANGES: u64 = 256;
 
-/// A point in the history of a cluster's changes. A proposal names the one at which it was written.
+/// A point in the history of a cluster's changes. Each proposal names the point at which it was
+/// written, so that replicas can tell what has changed since then.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Basis {
-    /// Counts the changes that can make a proposal stale.
+    /// The number of changes so far, counting only those that can make a proposal stale.
     pub position: u64,
-    /// The hash chain of all batches up to the last of these changes. A position alone could be
-    /// named in advance, to collect approvals for a state that nobody has seen yet.
+    /// The hash chain of all batches up to the latest such change. Unlike the position, the hash
+    /// cannot be predicted, so nobody can collect approvals in advance for a future state.
     pub chain: Digest,
 }
 
@@ -36,11 +38,12 @@ impl Basis {
 pub enum Subject {
     /// The administrators, their keys, and how many must approve.
     Admins,
-    /// The agreed time, by which proposals expire. Only a correction changes it (TM-6).
+    /// The agreed time, which decides when proposals expire. It counts as changed only when the
+    /// replicas set it back to correct an error (TM-6).
     Time,
     Parameters,
-    /// Which replicas are members or admitted. That decides the quorum, and the share of each
-    /// party.
+    /// The set of replicas that are members or have been admitted. It determines the size of a
+    /// quorum, and how many of the votes each party controls.
     Members,
     /// The replica with this number, and its address.
     Replica(ReplicaId),
@@ -48,26 +51,30 @@ pub enum Subject {
     Client(Name),
     /// The policies of all keys with this prefix, or their absence.
     Policy(Blob),
-    /// The protection that the policy of this prefix gave. It ends when the policy is lifted or
-    /// replaced.
+    /// The protection that an existing policy gives to the keys with this prefix. It changes when
+    /// the policy is lifted or replaced, but not when the prefix gets its first policy.
     Protection(Blob),
-    /// The need for this party's consent. It begins with each policy that names the party.
+    /// The fact that some writes need this party's consent. It changes whenever a policy that names
+    /// the party is set.
     Consent(Name),
-    /// Who may write the keys that these rights cover. It changes when they are granted.
+    /// The set of clients that may write the keys that these rights cover. It changes when the
+    /// rights are granted to a client.
     Writers(Rights),
-    /// Who holds this protected key, as far as administrators decide that.
+    /// Which party holds this protected key. Only an amendment by the administrators counts as a
+    /// change, and ordinary writes do not.
     Key(Blob),
 }
 
 impl Change {
-    /// What the execution of this change alters.
+    /// The parts of the state that executing this change alters.
     pub fn subjects(&self) -> Vec<Subject> {
         let mut subjects = self.named_subjects();
         subjects.extend(self.granted_rights().cloned().map(Subject::Writers));
         subjects
     }
 
-    /// The subjects that the change names itself.
+    /// The subjects that the change alters directly, without the `Writers` that granting rights
+    /// adds.
     fn named_subjects(&self) -> Vec<Subject> {
         match self {
             Change::Admit { replica, replaces, .. } => {
@@ -84,7 +91,8 @@ impl Change {
                 subjects
             }
             Change::SetAdmin(_) | Change::SetNeeded(_) => vec![Subject::Admins],
-            // The party would keep a replica that it got later.
+            // Removing a party depends on the members, too. Otherwise the party would keep a
+            // replica that it gained after the proposal was written.
             Change::RemoveAdmin(_) => vec![Subject::Admins, Subject::Members],
             Change::Client(change) => vec![Subject::Client(change.name().clone())],
             Change::SetPolicy { prefix, from, to } => {
@@ -102,7 +110,8 @@ impl Change {
         }
     }
 
-    /// Whether an approver of this change has relied on a subject.
+    /// Whether the approvers of this change have relied on this part of the state, so that their
+    /// approvals must stop counting if it changes.
     fn depends_on(&self, subject: &Subject) -> bool {
         match subject {
             Subject::Policy(other) => match self {
@@ -114,20 +123,23 @@ impl Change {
                 }
                 _ => false,
             },
-            // The policy may be all that made it safe to let this client write.
+            // The approvers may have granted a right to write only because a policy protected those
+            // keys. Once that policy is lifted or replaced, the grant may be unsafe.
             Subject::Protection(prefix) => {
                 self.granted_rights().is_some_and(|rights| may_write_under(rights, prefix))
             }
-            // The approvers have judged the policy for fewer writers. Its end would expose the keys
-            // to a new one. A consent policy would shut that writer out, and only the named parties
-            // could lift it.
+            // The approvers judged this policy change before another client could write these keys.
+            // Lifting or replacing the policy would expose the keys to that new writer. Setting a
+            // consent policy would shut the new writer out, and only the parties named in the
+            // policy could undo that.
             Subject::Writers(rights) => {
                 let Change::SetPolicy { prefix, from, to } = self else { return false };
                 let concerns_writers = from.is_some() || matches!(to, Some(Policy::Consent { .. }));
                 concerns_writers && may_write_under(rights, prefix)
             }
-            // The policy could be left with too few parties. No other policy counts: the party
-            // could have it executed to escape its removal.
+            // Removing a party could leave a new consent policy that names it with too few parties.
+            // Other policy changes must not make the removal stale, or the party could have one of
+            // them executed to escape its removal.
             Subject::Consent(party) => matches!(self, Change::RemoveAdmin(name) if name == party),
             _ => self.named_subjects().contains(subject),
         }
@@ -164,9 +176,10 @@ impl ChangeProposal {
 /// Why the approvals of a proposal no longer count.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Staleness {
-    /// This is the first of its dependencies that has changed after its basis.
+    /// Something that the proposal depends on has changed since it was written. This is the first
+    /// such subject.
     Changed(Subject),
-    /// Its basis is too old, or was never that of this cluster.
+    /// The proposal's basis is too old, or was never part of this cluster's history.
     UnknownBasis,
 }
 

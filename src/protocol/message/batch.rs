@@ -12,7 +12,8 @@ use quorate_core::wire::{self, Blob, List};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-/// The digest of the null batch (MS-2). No bytes hash to it.
+/// The digest of the null batch, the no-op with which a new view fills gaps (MS-2). No real batch
+/// hashes to this value.
 pub const NULL: Digest = Digest([0; 32]);
 
 /// An item of a batch.
@@ -22,37 +23,42 @@ pub enum BatchItem {
     Request(Signed<Request>),
     /// A replica's voting key for the next epoch.
     NextKey(Signed<NextKey>),
-    /// A replica's report of ended timers. It is executed after all other items of its batch.
+    /// A replica's report that timers have expired by its clock. A report is executed after all
+    /// other items of its batch.
     TimerReport(Signed<TimerReport>),
 }
 
-/// Identifies an item. Only a faulty client signs different requests with the same key.
+/// Identifies a batch item. Two different requests have the same `ItemKey` only if their client is
+/// faulty.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub enum ItemKey {
     Request(RequestKey),
-    /// A replica's announcement of a key, by the digest of its body.
+    /// A replica's announcement of its next voting key, identified by the digest of its body.
     NextKey(ReplicaId, Digest),
-    /// A replica's report of ended timers, by the digest of its body.
+    /// A replica's report of expired timers, identified by the digest of its body.
     TimerReport(ReplicaId, Digest),
 }
 
-/// A request without its operations. The requests of a session sort by their first number.
+/// Identifies a request by all its fields except the operations. The requests of one session sort
+/// by the number of their first operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct RequestKey {
     pub client: ClientId,
     pub session: SessionId,
     pub first: RequestNumber,
     pub acknowledged: RequestNumber,
-    /// The key that signed it. Any key can sign a request in the name of a client.
+    /// The public key that signed the request. It is part of the identity, because anyone can sign
+    /// a request in a client's name with a key of their own.
     pub key: PublicKey,
     pub lane: Lane,
 }
 
-/// A client's requests wait in two queues, so that its bulk data cannot cost it a lease, or delay
-/// its revocation (LI-6).
+/// Each client's requests wait in one of two queues, so that a backlog of bulk data cannot delay
+/// the client's lease renewals or its revocation (LI-6).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub enum Lane {
-    /// Only commands (GV-1), and operations as small as those on leases.
+    /// For requests that contain only administrative commands (GV-1) and tiny operations, such as
+    /// those on leases.
     Control,
     Data,
 }
@@ -60,7 +66,8 @@ pub enum Lane {
 impl Lane {
     pub const ALL: [Lane; 2] = [Lane::Control, Lane::Data];
 
-    /// The size of a lease grant.
+    /// The largest ordinary operation that may use the control lane. This is the size of an
+    /// operation that grants a lease.
     const MAX_CONTROL_BYTES: usize = 24;
 
     /// The lane of a request with these operations.
@@ -73,7 +80,6 @@ impl Lane {
 }
 
 impl BatchItem {
-    /// The key of this item.
     pub fn key(&self) -> ItemKey {
         match self {
             BatchItem::Request(Signed { body, .. }) => {
@@ -107,13 +113,14 @@ impl BatchItem {
     }
 }
 
-/// An item as the digest of its batch covers it (ID-8).
+/// Encodes an item for computing the digest of its batch. Large operations are represented by their
+/// hashes, so that their bytes need to be hashed only once (ID-8).
 struct AbridgedItem<'a>(&'a BatchItem);
 
 impl Encode for AbridgedItem<'_> {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         match self.0 {
-            // An encoded enum begins with its variant's index.
+            // An encoded enum begins with its variant's index, which is 0 for `BatchItem::Request`.
             BatchItem::Request(Signed { body, signature }) => {
                 (0u32, body.abridged(), signature).encode(encoder)
             }

@@ -1,8 +1,8 @@
-//! Divides the check of a batch among threads.
+//! Splits the verification of a batch's signatures into parts that can run on different threads.
 //!
-//! The verdict is the same as that of [`Verifier::check`], in whichever order the parts end. A part
-//! cannot be cloned, and its check consumes it. So there is no [`VerifiedBatch`] before every item
-//! has been checked.
+//! The verdict is the same as that of [`Verifier::check`], in whichever order the parts finish. A
+//! part cannot be cloned, and checking it consumes it, so no part can count twice. There is
+//! therefore no [`VerifiedBatch`] before every item has been checked.
 
 use super::epoch::ActiveEpoch;
 use super::reject::Reject;
@@ -42,18 +42,18 @@ impl<S: Scheme> Verifier<S> {
 }
 
 impl BatchPart {
-    /// The digest of its batch.
+    /// The digest of the whole batch.
     pub fn digest(&self) -> Digest {
         self.whole.batch.digest()
     }
 
-    /// The number of its items.
+    /// The number of items in this part.
     pub fn items(&self) -> usize {
         self.items.len()
     }
 
-    /// Checks this part. Exactly one part returns the verdict on the batch: the first invalid one to
-    /// end, or else the last.
+    /// Checks this part. Exactly one of a batch's parts returns the verdict on the batch: the first
+    /// part that is found invalid or, if all are valid, the last part to finish.
     pub fn check(self, scheme: impl Scheme) -> Option<BatchVerdict> {
         let Whole { batch, epoch, unchecked } = &*self.whole;
         if unchecked.lock().is_err() {

@@ -21,7 +21,7 @@ use std::ops::RangeInclusive;
 pub enum Author {
     /// A replica of the cluster.
     Replica(ReplicaId),
-    /// A listed client.
+    /// A registered client.
     Client(ClientId),
 }
 
@@ -37,8 +37,8 @@ pub trait Body: Wire + Clone {
     /// The replica or client whose key must have signed the body.
     fn author(&self) -> Author;
 
-    /// The key that the body names as the signer's. Whether it is that of the author follows
-    /// from the replicated state.
+    /// The signing key, if the body names it itself. The verifier checks the signature against this
+    /// key, but only the replicated state can tell whether the key belongs to the author.
     fn named_key(&self) -> Option<PublicKey> {
         None
     }
@@ -70,14 +70,16 @@ impl<T: Body> Signed<T> {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct Request {
     pub client: ClientId,
-    /// The key that signs the request. Whether the client has this key follows from the replicated
-    /// state.
+    /// The key that signs the request. Only the replicated state can tell whether this key belongs
+    /// to `client`.
     pub key: PublicKey,
-    /// Replies name the session, so a process never mistakes another's result for its own (CL-2).
+    /// The session of the client process. Replies are bound to it, so that a process never mistakes
+    /// another process's result for its own (CL-2).
     pub session: SessionId,
     /// The number of the first operation. The others have the numbers that follow.
     pub first: RequestNumber,
-    /// The process needs no replies up to this number.
+    /// The client process no longer needs the results of its operations up to this number, so
+    /// replicas may discard them.
     pub acknowledged: RequestNumber,
     /// The operations, encoded as the service defines.
     pub operations: Operations,
@@ -90,7 +92,8 @@ impl Request {
         self.first.checked_plus(count.checked_sub(1)?)
     }
 
-    /// The numbers of its operations. Requests that are not verified may have none.
+    /// The numbers of the request's operations. The range can be empty only if the request has not
+    /// been verified.
     pub fn numbers(&self) -> RangeInclusive<u64> {
         self.last().map_or(RangeInclusive::new(1, 0), |last| self.first.0..=last.0)
     }
@@ -106,7 +109,8 @@ impl Request {
         self.operations.abridged().map(digest)
     }
 
-    /// The request as its signature and the digest of its batch cover it (ID-8).
+    /// The encoding of the request that its signature and the digest of its batch cover. Large
+    /// operations are represented by their hashes (ID-8).
     pub(super) fn abridged(&self) -> impl Encode + '_ {
         let Request { client, key, session, first, acknowledged, operations } = self;
         (client, key, session, first, acknowledged, operations.abridged_encoding())
@@ -121,31 +125,32 @@ impl Request {
 /// A replica announces its voting key for the next epoch (EP-3).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct NextKey {
-    /// The replica: a member, or one that may join.
+    /// The announcing replica, which is a member or has been admitted to join.
     pub replica: ReplicaId,
-    /// Its identity key, which signs the announcement.
+    /// The replica's identity key, which signs the announcement.
     pub identity: PublicKey,
-    /// The key that the state lists for the next epoch now. So no earlier announcement can
-    /// replace a later one.
+    /// The key that the state currently lists for this replica in the next epoch. Naming it
+    /// prevents a replayed old announcement from overwriting a newer key.
     pub replaces: PublicKey,
     /// The new key.
     pub key: PublicKey,
-    /// Whether the replica lost its disk, and with it the current key, or is new. That ends the
-    /// epoch (EP-5).
+    /// Whether the replica has no voting key for the current epoch, because it has lost its disk or
+    /// is new. Such an announcement ends the epoch, so that the replica can vote in the next
+    /// (EP-5).
     pub disk_was_lost: bool,
 }
 
 /// Maximum timers in a report.
 pub const MAX_REPORTED_TIMERS: usize = 256;
 
-/// A replica reports what its own clocks say: that agreed timers have ended (TM-2), or that the
-/// agreed time is in the future (TM-6).
+/// A replica reports what its own clocks say: that timers in the replicated state have expired
+/// (TM-2), or that the cluster's agreed time is too far in the future (TM-6).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct TimerReport {
     pub replica: ReplicaId,
-    /// Its identity key, which signs the report.
+    /// The replica's identity key, which signs the report.
     pub identity: PublicKey,
-    /// The timers, each with the batch that started it.
+    /// The IDs of the expired timers, each with the sequence number of the batch that started it.
     pub ended: List<(u64, Seq)>,
     pub future_time: Option<FutureTime>,
 }
@@ -154,8 +159,8 @@ pub struct TimerReport {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct FutureTime {
     pub time: Timestamp,
-    /// How often the agreed time was set back before. So the report cannot count again when that
-    /// time has come.
+    /// How often the agreed time had been set back before this report. The count prevents a replay
+    /// of the report after a correction, when the agreed time legitimately reaches `time`.
     pub corrections: u64,
 }
 
@@ -184,7 +189,7 @@ pub struct Prepare {
     pub by: ReplicaId,
 }
 
-/// A replica has a prepared certificate on disk.
+/// A replica's commit vote, which states that it has a prepared certificate for the batch on disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct Commit {
     /// The view of the prepared certificate.
@@ -225,7 +230,8 @@ impl ViewChange {
     }
 }
 
-/// The primary of a new view starts it, and proves what it must start with.
+/// The message with which a primary starts its view. It contains the view-changes that prove which
+/// batches the view must start with.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct NewView {
     /// The new view.
@@ -240,7 +246,7 @@ pub struct NewView {
 
 /// A replica certifies the result of an executed operation (CL-11).
 ///
-/// Other parties can verify it. It is not a vote, and it never becomes invalid.
+/// Third parties can verify a receipt. It plays no part in consensus, and it never becomes invalid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct ReceiptBody {
     /// The client of the operation.
@@ -260,8 +266,8 @@ pub struct ReceiptBody {
     pub by: ReplicaId,
 }
 
-/// The names of a client and of its party, each padded with zero bytes. A client without a party
-/// has only zeros there.
+/// The names of a client and of the party that owns it, each padded with zero bytes. If the client
+/// has no owner, `party` is all zeros.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct ClientNames {
     client: [u8; 32],
@@ -290,7 +296,8 @@ fn unpad(padded: &[u8]) -> Option<Name> {
     str::from_utf8(padded).ok()?.trim_end_matches('\0').parse().ok()
 }
 
-/// A member confirms its epoch to a client (EP-14).
+/// A member confirms to a client that its epoch has not ended, so that former members cannot
+/// mislead a client that has missed a change of epoch (EP-14).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct Confirmation {
     pub client: ClientId,

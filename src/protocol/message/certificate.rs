@@ -94,7 +94,8 @@ claims! {
     }
 }
 
-/// The endorsements of the `needed` lowest replicas, one for each. None if there are too few.
+/// Picks one endorsement from each of the `needed` replicas with the lowest IDs. Returns `None` if
+/// too few distinct replicas have signed.
 fn members(
     endorsements: impl IntoIterator<Item = Endorsement>,
     needed: usize,

@@ -1,7 +1,8 @@
 //! Commands: they change the replicas, clients, policies, parameters and administrators of a
 //! running cluster (GV-1).
 //!
-//! A command is an operation in the request of any listed client. The service never sees it.
+//! A command travels as an operation in an ordinary request, which any registered client may send.
+//! The protocol executes the command itself, so the replicated service never sees it.
 
 pub use super::admins::MAX_ADMINS;
 
@@ -23,10 +24,12 @@ use quorate_state::{ClientRefusal, Owner, PolicyRefusal, Protection};
 /// An operation that begins with these bytes is a command.
 const PREFIX: &[u8; 16] = b"quorate1 command";
 
-/// Maximum bytes of a command. The largest previous and new rights of a client fit together.
+/// The maximum size of a command. It is large enough for a change of a client's rights, which
+/// states both the previous and the new rights, even if both have the maximum size.
 pub const MAX_COMMAND_BYTES: usize = 44 << 10;
 
-/// Maximum signatures in a command: all votes, and those of a party file in each change.
+/// The maximum number of signatures in a command: one vote for each administrator, and for each
+/// change the five signatures with which a new party proves that it holds its keys.
 pub(super) const MAX_COMMAND_SIGNATURES: usize = MAX_ADMINS + 5 * MAX_CHANGES;
 
 /// A replica that was admitted, and is not a member yet.
@@ -34,9 +37,10 @@ pub(super) const MAX_COMMAND_SIGNATURES: usize = MAX_ADMINS + 5 * MAX_CHANGES;
 pub struct Learner {
     /// The number of the replica.
     pub id: ReplicaId,
-    /// Its name. Only the member that it replaces may have the same one.
+    /// The replica's name. It must be unique, except that it may be the name of the member that
+    /// this replica replaces.
     pub name: Name,
-    /// The party that answers for it (GV-5).
+    /// The party that owns the replica (GV-5).
     pub owner: Owner,
     /// Its identity key.
     pub identity: PublicKey,
@@ -53,10 +57,11 @@ impl Learner {
     }
 }
 
-/// An operation for the protocol itself.
+/// An operation that the protocol executes itself, instead of passing it to the service.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Command {
-    /// Opens a proposal, or adds votes to it. Any client may carry them.
+    /// Opens a proposal, or adds votes to it. Administrators sign the votes, so any client may
+    /// submit them.
     Vote(SignedProposal),
     /// Revokes the sending client, which must have this name (CM-6).
     RevokeSelf(Name),
@@ -81,11 +86,11 @@ pub enum Response {
 /// A member of the next epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct NextMember {
-    /// The member, with its key as announced so far.
+    /// The member, with the voting key that is planned for it so far.
     pub member: Member,
-    /// The party that answers for it (GV-5).
+    /// The party that owns the replica (GV-5).
     pub owner: Owner,
-    /// Whether it has announced a key for that epoch.
+    /// Whether the member has announced its voting key for the next epoch.
     pub has_announced: bool,
 }
 
@@ -96,18 +101,19 @@ pub struct Overview {
     pub configuration: Configuration,
     /// The members of the next epoch, as planned so far.
     pub next: List<NextMember>,
-    /// The replicas that may join.
+    /// The replicas that were admitted but are not members yet.
     pub learners: List<Learner>,
     /// The parameters of the next epoch, as planned so far.
     pub next_parameters: Parameters,
     /// Whether a change waits for the next epoch.
     pub is_ending: bool,
-    /// The last number of this epoch, once it is known.
+    /// The last sequence number of this epoch, once it is known.
     pub end: Option<Seq>,
     /// The agreed time.
     pub time: Timestamp,
     pub admins: Admins,
-    /// The basis of a proposal that is written now (GV-8).
+    /// The basis that a new proposal should name: the latest point in the history of changes
+    /// (GV-8).
     pub basis: Basis,
     /// The serial number of each administrator's next proposal.
     pub next_serials: List<u64>,
@@ -163,7 +169,7 @@ pub enum CommandRefusal {
     /// The replica is neither a member nor admitted.
     #[error("replica {0} is not a member")]
     NotAMember(ReplicaId),
-    /// The number is in use.
+    /// The replica ID is already taken.
     #[error(
         "the number {0} is in use, or was until this epoch. If the replica has not joined yet, \
          'member remove {0}' cancels its admission"
@@ -174,10 +180,11 @@ pub enum CommandRefusal {
         "the TLS key of replica {0} is invalid or was used before: 'member new' creates another one"
     )]
     BadKey(ReplicaId),
-    /// Another replica was admitted in the place of this one.
+    /// Another replica has already been admitted to replace this one.
     #[error("another replica may already replace replica {0}")]
     Replaced(ReplicaId),
-    /// The replica has copied the state, and another one may have lost its place to it.
+    /// The replica cannot be removed now, because it is about to join with the next epoch. It may
+    /// already have displaced a member, and removing it would then lose both.
     #[error("replica {0} joins with the next epoch: remove it when that has begun")]
     Joining(ReplicaId),
     /// Too many members would change at once.
@@ -197,7 +204,7 @@ pub enum CommandRefusal {
          and the client window may only grow"
     )]
     Parameters,
-    /// The clients cannot be changed like this.
+    /// A change to the clients is not allowed.
     #[error(transparent)]
     Client(#[from] ClientRefusal),
     /// The list of administrators is invalid.
@@ -208,7 +215,7 @@ pub enum CommandRefusal {
     /// Another replica has the name.
     #[error("replica {0} already has this name: choose another --name")]
     NameInUse(ReplicaId),
-    /// The policies cannot be changed like this.
+    /// A change to the policies is not allowed.
     #[error(transparent)]
     Policy(#[from] PolicyRefusal),
     /// The response to [`Command::Show`] would exceed `result_bytes`.
@@ -239,13 +246,15 @@ impl Command {
         operation.starts_with(PREFIX)
     }
 
-    /// Decodes an operation. None if it is for the service.
+    /// Decodes an operation as a command. Returns `None` if it is an ordinary operation for the
+    /// service.
     pub fn from_operation(operation: &[u8]) -> Option<Result<Command, wire::Malformed>> {
         let command = operation.strip_prefix(PREFIX)?;
         Some(wire::decode(command, wire::MAX_BYTES))
     }
 
-    /// Checks the form, and returns the signatures that must be valid.
+    /// Checks that the command is well formed, and returns the signatures that the caller must
+    /// still verify.
     pub(super) fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
         match self {
             Command::Vote(signed) => signed.checks(cluster),

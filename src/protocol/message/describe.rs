@@ -1,7 +1,9 @@
 //! Changes in plain words, for administrators, logs and receipts.
 //!
-//! A description depends only on the change, destructures all of it, and is one line of printable
-//! ASCII. Bytes that others chose are quoted, and contain no space: so they cannot pose as words.
+//! A description depends only on the change, and is one line of printable ASCII. The code
+//! destructures each change completely, so that no field can be left out by accident. Bytes that
+//! others chose are quoted and have their spaces escaped, so that they cannot pose as part of the
+//! description.
 
 use super::key_requests::{
     AdminRequest, ClientRequest, PartyRequest, ReplicaRequest, replica_fingerprint,
@@ -12,7 +14,7 @@ use quorate_core::name::Name;
 use quorate_state::{Amendment, KeyRange, Policy, Reassignment, Right, Rights};
 use std::fmt;
 
-/// Bytes that others chose, as one word.
+/// Quotes and escapes untrusted bytes, including spaces, so that they appear as a single word.
 pub fn quote(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii().to_string().replace(' ', "\\x20"))
 }
@@ -45,8 +47,8 @@ pub fn rights(granted: &Rights) -> String {
     each_right(granted).join(", ")
 }
 
-/// Each right and limit of a client. Rights to write come last, where a long list cannot push them
-/// out of sight.
+/// Describes each right and limit of a client. Rights to write come after the read-only rights, so
+/// that a long list of those cannot scroll them out of sight.
 pub fn each_right(granted: &Rights) -> Vec<String> {
     let Rights { keys, max_rate, max_bytes } = granted;
     let (writes, reads): (Vec<&Right>, Vec<&Right>) = keys.iter().partition(|keys| keys.write);

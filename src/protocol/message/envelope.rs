@@ -56,17 +56,19 @@ pub enum PeerMessage {
     Part(Seq, Path, Part),
     /// The sender does not have the state of this checkpoint.
     NoState(Seq),
-    /// A starting replica asks for its latest signatures and the current view (ST-4).
+    /// A starting replica asks a peer for the current view, and for the latest votes that the peer
+    /// holds from the starting replica itself (ST-4).
     StartQuery(Nonce),
     /// The answer to a start query.
     StartAnswer(Box<StartAnswer>),
     /// Evidence against a faulty replica.
     Evidence(Evidence),
-    /// A replica's report of ended timers.
+    /// A replica's report that timers have expired by its clock.
     TimerReport(Signed<TimerReport>),
-    /// The proofs of later epochs, in order. The first follows the epoch of the recipient.
+    /// The proofs of later epochs, in order, starting with the epoch after the recipient's.
     EpochProofs(List<EpochProof>),
-    /// The sender wants this view or a later one, and keeps voting meanwhile (VC-4).
+    /// The sender wants to move to this view or a later one. Unlike a view-change, a complaint does
+    /// not stop the sender from voting in its current view (VC-4).
     Complaint(View),
     Marker(Marker),
     Offer(Offer),
@@ -76,7 +78,8 @@ pub enum PeerMessage {
 const EPOCH_PROOFS_INDEX: u32 = 19;
 
 impl PeerMessage {
-    /// Encodes the message for replicas in this epoch, as every protocol version accepts it.
+    /// Encodes the message for replicas in this epoch, in the uncompressed form that every protocol
+    /// version accepts.
     pub fn to_frame(&self, epoch: Epoch) -> Vec<u8> {
         let mut frame = epoch.0.to_le_bytes().to_vec();
         wire::encode_into(self, &mut frame);
@@ -97,7 +100,8 @@ impl PeerMessage {
         }
     }
 
-    /// Decodes a frame of any epoch, for tests. It lacks the limits that a peer's frame needs.
+    /// Decodes a frame of any epoch, for tests. Do not use this for frames from peers, because it
+    /// does not apply the epoch's limits to packed new-views.
     pub fn from_trusted_frame(frame: &[u8]) -> Result<(Epoch, PeerMessage), Reject> {
         let (epoch, message) = PeerMessage::split_frame(frame).ok_or(Reject::Malformed)?;
         let message = match message.strip_prefix(&packed_new_view::TAG) {
@@ -121,8 +125,8 @@ impl PeerMessage {
         decode::<PackedNewView>(packed)?.unpack(max_bytes).map(PeerMessage::NewView)
     }
 
-    /// The size of a frame or, if it is packed, the most that it may unpack to. Decodes only its
-    /// tag, so that the sender can be charged beforehand (TR-6).
+    /// The size of a frame or, for a packed new-view, the most that it may unpack to. Only the tag
+    /// is decoded, so that the sender's budget can be charged before the work of unpacking (TR-6).
     pub fn max_unpacked_bytes(frame: &[u8], epoch: &ActiveEpoch) -> usize {
         let is_packed = PeerMessage::split_frame(frame)
             .is_some_and(|(_, message)| message.starts_with(&packed_new_view::TAG));
@@ -187,12 +191,12 @@ pub enum VerifiedPeerMessage {
     OtherEpoch,
 }
 
-/// The progress of a replica with an undecided sequence number.
+/// How far a replica has got with a sequence number that it has not executed yet.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub enum SlotStatus {
     /// The pre-prepare or its batch is missing.
     Empty,
-    /// Too few prepares.
+    /// The replica has the proposal, but too few prepares.
     Proposed,
     /// Prepared, but too few commits.
     Prepared,
@@ -200,7 +204,8 @@ pub enum SlotStatus {
     Decided,
 }
 
-/// What the sender has and lacks. Receivers send the messages that it has lost again (VC-15).
+/// A replica's summary of what it has and lacks, from which its peers can tell which lost messages
+/// to retransmit (VC-15).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub struct StatusMessage {
     /// The sender's view, or the view that it asks for.
@@ -213,17 +218,20 @@ pub struct StatusMessage {
     pub stable: Seq,
     /// The highest executed number for which the sender has a commit certificate.
     pub executed: Seq,
-    /// The progress of the following numbers.
+    /// The progress of each sequence number after `executed`.
     pub slots: List<SlotStatus>,
     /// The replicas whose view-changes for this view the sender has.
     pub view_changes: List<ReplicaId>,
-    /// Whether the sender declines its routine turn as the primary (VC-22).
+    /// Whether the sender asks to be skipped when the role of primary rotates to it (VC-22).
     pub declines: bool,
-    /// Whether the sender would take long to save the last state of the epoch now (CP-4).
+    /// Whether the sender has so much unsaved state that writing the epoch's final checkpoint to
+    /// disk would take long now. The primary uses this to pace the end of the epoch (CP-4).
     pub has_much_to_save: bool,
-    /// By the sender's monotonic clock. Markers return it (TR-2).
+    /// When the status was sent, by the sender's monotonic clock. Peers echo this time in their
+    /// markers (TR-2).
     pub sent: Instant,
-    /// The time in the latest marker of each peer.
+    /// For each peer, the `sent` time of the latest `Marker` received from it. This tells the peer
+    /// which of its messages should have arrived by now.
     pub markers: List<(ReplicaId, Instant)>,
 }
 
@@ -236,14 +244,15 @@ pub enum Fetch {
     Decided(Seq),
     /// The new-view of this view or a later one.
     NewView(View),
-    /// A part of the state: checkpoint, path, and approximate size in bytes. With a number in the
-    /// third field, only the changes since then.
+    /// A part of the state. The fields are the checkpoint, the path in the state's tree, an
+    /// optional earlier sequence number, and the approximate size in bytes. If the earlier number
+    /// is given, only the changes since then are requested.
     Part(Seq, Path, Option<Seq>, u32),
     /// A checkpoint certificate above this number.
     Stable(Seq),
     /// The pre-prepare for this view and number.
     Proposal(View, Seq),
-    /// These items of the offer with this time.
+    /// These items from the `Offer` that was sent at this time.
     Offered(Instant, List<ItemKey>),
 }
 
@@ -254,8 +263,9 @@ pub struct StartAnswer {
     pub nonce: Nonce,
     /// The latest view that the sender entered.
     pub view: View,
-    /// The prepared certificate with the highest number. Certificates that the latest new-view
-    /// left out do not count (RD-4).
+    /// The sender's prepared certificate with the highest sequence number, ignoring any that the
+    /// latest new-view left out. The starting replica answers no reads until it has executed that
+    /// far (RD-4).
     pub highest: Option<PreparedCertificate>,
     /// The sender's stable checkpoint; none for the start of the epoch.
     pub stable: Option<CheckpointCertificate>,
@@ -280,7 +290,8 @@ pub enum ClientMessage {
     Request(Signed<Request>),
     /// A quorum read (RD-2), with a number that the client chooses.
     Read(RequestNumber, Blob),
-    /// Asks for the numbers from which a process chooses `born` (CL-16).
+    /// Asks for the replica's progress, from which a client process chooses the recent sequence
+    /// number (`born`) that dates its new session (CL-16).
     Session(Nonce),
     /// Asks for a receipt for the operation with this number (CL-11).
     Receipt(SessionId, RequestNumber),
@@ -288,11 +299,12 @@ pub enum ClientMessage {
     EpochProofs(Epoch),
     /// Asks the members to confirm their epoch (EP-14).
     Confirm(Nonce),
-    /// Asks for a marker (TR-2). Has the time by the process's monotonic clock.
+    /// Asks for a marker, a reply that follows all earlier replies and so reveals which of them
+    /// were lost (TR-2). Carries the current time by the client process's monotonic clock.
     Marker(Instant, SessionId),
     /// Asks for records of a snapshot or ledger (LG-1).
     Ledger(Nonce, LedgerQuery),
-    /// Starts the stream of a watch, or gives it credit (RD-12).
+    /// Starts the stream of a watch's events, or gives the stream flow-control credit (RD-12).
     Grant(Grant),
     /// Ends the stream of the watch with this number.
     CancelWatch(RequestNumber),
@@ -323,7 +335,7 @@ pub enum ToClient {
     ReadAnswer {
         /// The number of the read.
         number: RequestNumber,
-        /// The replica's epoch. Answers of different epochs do not count together.
+        /// The replica's epoch. Only answers from the same epoch count towards a quorum.
         epoch: Epoch,
         /// The digest of the operation.
         operation: Digest,
@@ -333,18 +345,20 @@ pub enum ToClient {
     },
     /// The replica cannot answer a read or sign a receipt now.
     NotReady(RequestNumber),
-    /// The replica does not accept the request, in this epoch (CL-12). An expiry also covers all
-    /// lower numbers of the session.
+    /// The replica refuses the request in this epoch (CL-12). If the reason is expiry, the refusal
+    /// also applies to all earlier operations of the session.
     Refused(Epoch, RequestNumber, Refusal),
-    /// The numbers from which a process chooses `born` (CL-16).
+    /// The replica's progress, from which a client process chooses the recent sequence number
+    /// (`born`) that dates its new session (CL-16).
     Session {
         /// The nonce of the query.
         nonce: Nonce,
-        /// The replica's epoch. Answers of different epochs do not count together.
+        /// The replica's epoch. Only answers from the same epoch count towards a quorum.
         epoch: Epoch,
         /// The last executed sequence number.
         executed: Seq,
-        /// A new session should be born above this number.
+        /// The new session's `born` should be above this number. An older session would risk
+        /// expiring with the next eviction of the client's sessions.
         bound: Seq,
         /// The replica's view, from which the client derives the primary.
         view: View,
@@ -355,14 +369,15 @@ pub enum ToClient {
     EpochProofs(List<EpochProof>),
     /// The replica is a member of this epoch.
     Confirmed(Epoch, Signed<Confirmation>),
-    /// Answers the marker with this time (TR-2). Lists the first number of each request of its
-    /// session that waits at the replica.
+    /// Answers the client's marker request that carried this time (TR-2). The list holds the first
+    /// operation number of each request of that session that is waiting at the replica.
     Marker(Instant, List<RequestNumber>),
     /// The response to the ledger query with this nonce.
     Ledger(Nonce, LedgerResponse),
     /// The next events of a watch (RD-8).
     Page(Page),
-    /// The result that an operation will have if a quorum sends the same for this epoch (TE-2).
+    /// A result that is sent before the operation is known to be committed. The client may accept
+    /// it once a quorum has sent the same reply for this epoch (TE-2).
     Tentative(Reply, Epoch),
 }
 

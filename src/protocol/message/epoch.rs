@@ -1,12 +1,13 @@
 //! Epochs: each is one PBFT instance with voting keys of its own (EP).
 //!
-//! An epoch ends at a checkpoint. The state at that checkpoint holds the [`Configuration`] of the
-//! next epoch. So the checkpoint's certificate, together with a proof of that entry, is a
-//! [`EpochProof`] from one epoch to the next. All epoch proofs since the genesis form the
-//! **chain**.
+//! An epoch ends at a checkpoint, and the state at that checkpoint holds the [`Configuration`] of
+//! the next epoch. The checkpoint's certificate, together with a Merkle proof of that entry, is
+//! therefore an [`EpochProof`] that leads from one epoch to the next. All epoch proofs since the
+//! genesis form the **chain**.
 //!
-//! Clients and verifiers follow that chain into versions that they do not know (EP-22). So a later
-//! version may only append fields to the configuration's **record**: its bytes in the state.
+//! Clients and verifiers must be able to follow the chain even into protocol versions that they do
+//! not know (EP-22). A later version may therefore only append fields to the configuration's
+//! **record**, which is its encoding in the state.
 
 use super::certificate::CheckpointCertificate;
 use super::genesis::VerifiedGenesis;
@@ -30,7 +31,8 @@ pub const CONFIGURATION: &[u8] = b"configuration";
 /// The key of the protocol's own data in the state.
 pub const PROTOCOL: &[u8] = b"protocol";
 
-/// The first protocol version whose records may be longer than a [`Configuration`].
+/// The first protocol version in which a configuration's record may have further fields after the
+/// encoded [`Configuration`].
 const FIRST_WITH_FURTHER_FIELDS: u16 = 4;
 
 /// A member of an epoch.
@@ -38,9 +40,10 @@ const FIRST_WITH_FURTHER_FIELDS: u16 = 4;
 pub struct Member {
     /// The number of the replica.
     pub id: ReplicaId,
-    /// Its name (ID-6).
+    /// The replica's name (ID-6).
     pub name: Name,
-    /// The identity key, for connections and announcements.
+    /// The replica's permanent key, which authenticates its connections and signs the announcements
+    /// of its voting keys.
     pub identity: PublicKey,
     /// The voting key.
     pub key: PublicKey,
@@ -73,7 +76,8 @@ pub struct Configuration {
     pub epoch: Epoch,
     /// The id of the epoch before. For epoch 0, the id of the cluster.
     pub previous: SigningDomain,
-    /// The checkpoint with which the epoch begins: the last number of the epoch before.
+    /// The checkpoint with which the epoch begins, which is the last sequence number of the
+    /// previous epoch.
     pub start: Seq,
     /// The members, in ascending order of their numbers.
     pub members: List<Member>,
@@ -104,7 +108,8 @@ impl Configuration {
         }
     }
 
-    /// Reads the fields of a record that all versions have.
+    /// Decodes the fields that a configuration's record has in all protocol versions. Fields that a
+    /// later version has appended are ignored.
     pub fn from_record(record: &[u8]) -> Option<Configuration> {
         let configuration: Configuration = wire::decode_beginning(record).ok()?;
         let is_whole = wire::size(&configuration) == record.len();
@@ -119,8 +124,8 @@ impl Configuration {
 
     /// The id of the epoch. Votes are signed for it, so that they are invalid in all other epochs.
     ///
-    /// The id of epoch 0 is that of the cluster. A later one covers this configuration's whole
-    /// record, including the fields that we cannot read.
+    /// The id of epoch 0 is that of the cluster. The id of a later epoch is a hash of the whole
+    /// encoded configuration, `record`, including any appended fields that we cannot read.
     pub fn id_with(&self, record: &[u8]) -> SigningDomain {
         if self.epoch == Epoch::FIRST {
             return self.previous;
@@ -134,28 +139,30 @@ impl Configuration {
         self.members.get(index)
     }
 
-    /// The names of those of these replicas that are members.
+    /// The names of the given replicas, leaving out any that are not members.
     pub fn names_of(&self, replicas: impl IntoIterator<Item = ReplicaId>) -> Vec<Name> {
         replicas.into_iter().filter_map(|id| Some(self.member(id)?.name.clone())).collect()
     }
 
-    /// How messages refer to a replica: with its name, if it is a member.
+    /// A label for a replica in text for people. It includes the replica's name if the replica is a
+    /// member.
     pub fn label(&self, replica: ReplicaId) -> String {
         let member = self.member(replica);
         member.map_or_else(|| format!("replica {replica}"), |member| member.name.label(replica))
     }
 
-    /// The members, if their number is allowed.
+    /// The committee that the members form, or `None` if there are too few or too many of them.
     pub fn committee(&self) -> Option<Committee> {
         Committee::of(self.members.iter().map(|member| member.id))?.led_by(self.primary)
     }
 
-    /// Whether a checkpoint follows this number. They are counted from the start of the epoch.
+    /// Whether a checkpoint is taken at this sequence number. Checkpoint intervals are counted from
+    /// the start of the epoch.
     pub fn is_checkpoint(&self, seq: Seq) -> bool {
         seq >= self.start && self.checkpoint_from(seq) == seq
     }
 
-    /// The first checkpoint at or above a number of this epoch.
+    /// The first checkpoint at or above this sequence number of the epoch.
     pub fn checkpoint_from(&self, seq: Seq) -> Seq {
         let distance = seq.0.saturating_sub(self.start.0);
         self.start.plus(distance.next_multiple_of(self.parameters.checkpoint_interval))
@@ -169,7 +176,7 @@ pub struct ActiveEpoch {
     configuration: Configuration,
     id: SigningDomain,
     committee: Committee,
-    /// The members of the epoch before that left.
+    /// The members of the previous epoch that are not members of this one.
     former: Vec<Member>,
 }
 
@@ -189,7 +196,8 @@ impl ActiveEpoch {
     ) -> Option<ActiveEpoch> {
         let committee = configuration.committee()?;
 
-        // A later version may have other limits. The quorum that signs its proof vouches for them.
+        // A protocol version that is newer than ours may allow other parameter values, so we cannot
+        // check them. We rely on the quorum that has signed the epoch's proof instead.
         if !configuration.has_later_version() {
             configuration.parameters.check().ok()?;
         }
@@ -230,7 +238,7 @@ impl ActiveEpoch {
         self.configuration.start
     }
 
-    /// The last number of the epoch, if the cluster file proves that the epoch has ended.
+    /// The last sequence number of the epoch, if the cluster file proves that the epoch has ended.
     pub fn proven_end(&self) -> Option<Seq> {
         Some(self.genesis.proof_after(self.number())?.certificate.seq())
     }
@@ -240,7 +248,8 @@ impl ActiveEpoch {
         self.genesis.cluster()
     }
 
-    /// The members. Their primaries differ from epoch to epoch.
+    /// The committee of this epoch. Which member is the primary of a given view differs from epoch
+    /// to epoch.
     pub fn committee(&self) -> Committee {
         self.committee
     }
@@ -255,7 +264,8 @@ impl ActiveEpoch {
         self.configuration.members.iter().map(|member| member.key).collect()
     }
 
-    /// The members of the epoch before that left. They may still need the epoch proofs.
+    /// The members of the previous epoch that are not members of this one. They may still need the
+    /// epoch proofs to learn that they have left.
     pub fn former_members(&self) -> &[Member] {
         &self.former
     }
@@ -273,12 +283,13 @@ impl Deref for ActiveEpoch {
     }
 }
 
-/// Proves the configuration of an epoch to holders of the configuration before.
+/// Proves the configuration of an epoch to anyone who knows the configuration of the previous
+/// epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct EpochProof {
     /// The certificate of the checkpoint at which the epoch before ended, signed in that epoch.
     pub certificate: CheckpointCertificate,
-    /// Proves the configuration against the digest of that checkpoint.
+    /// A Merkle proof that the state at that checkpoint contains the new configuration.
     pub configuration: Proof,
 }
 
@@ -294,7 +305,8 @@ impl EpochProof {
         Configuration::from_record(&self.proved_record()?)
     }
 
-    /// The record of that configuration.
+    /// The encoded configuration in the state that the certificate names, or `None` if the Merkle
+    /// proof is invalid. The caller verifies the certificate.
     pub fn proved_record(&self) -> Option<Blob> {
         let range = KeyRange::single(system_key(CONFIGURATION));
         let entries = self.configuration.verify(self.certificate.digest(), &range).ok()?;
@@ -319,7 +331,8 @@ impl VerifiedEpochProof {
 }
 
 impl Verified<CheckpointCertificate> {
-    /// The certificate of an epoch proof that was verified with the chain.
+    /// Marks the certificate of an epoch proof as verified. The caller must already have verified
+    /// the proof as part of the chain of epochs.
     pub fn of_epoch_proof(epoch_proof: &EpochProof) -> Verified<CheckpointCertificate> {
         Verified::new(epoch_proof.certificate.clone())
     }

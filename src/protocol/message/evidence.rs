@@ -9,7 +9,8 @@ use quorate_core::format::{DecodeError, Format};
 use quorate_core::types::ReplicaId;
 use quorate_core::wire::{self, List};
 
-/// Evidence for holders of the genesis, who do not know the epoch (EP-9).
+/// Evidence together with the epoch proofs that lead to its epoch, so that anyone who has only the
+/// genesis can verify it (EP-9).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct SavedEvidence {
     /// The epoch proofs from epoch 0 to the epoch of the evidence.

@@ -11,18 +11,19 @@ use quorate_state::{KeyWrite, StepCause};
 /// anyone signed in a client's name. They have no effect, and never become an `ExecutedOperation`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExecutedOperation {
-    /// The batch.
+    /// The sequence number of the batch.
     pub seq: Seq,
     /// The position among the executed operations of the batch, from 0.
     pub index: u64,
     /// The agreed time of the batch.
     pub time: Timestamp,
-    /// Who caused it; for a request, also the operation and its result.
+    /// What caused this step. For a client's request, this includes the operation and its result.
     pub cause: StepCause,
     /// The changed keys of the service's data. For the key-value store, the function `events_of`
     /// decodes them.
     pub writes: Vec<KeyWrite>,
-    /// The change of replicas, clients or administrators that it made, with the approvers.
+    /// The change to replicas, clients or administrators that the operation made, if any, and who
+    /// approved it.
     #[doc(hidden)]
     pub change: Option<ChangeRecord>,
 }

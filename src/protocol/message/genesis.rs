@@ -44,7 +44,7 @@ pub enum BadGenesis {
         "the name {0} is listed twice: each replica needs its own name, and so does each client"
     )]
     DuplicateName(Name),
-    /// Two first clients have the same number, or one has none.
+    /// Two of the initial clients have the same ID, or one of them has no ID.
     #[error("each first client needs its own id")]
     ClientIds,
     /// The rights of a client exceed the limits.
@@ -61,11 +61,12 @@ pub enum BadGenesis {
     Parameters(&'static str),
 }
 
-/// The name, owner and rights of a first client.
+/// The name, owner and rights of an initial client, that is, a client that the genesis lists.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct ClientProfile {
     pub name: Name,
-    /// The administrator that owns it (CM-6). Any other name means nobody.
+    /// The administrator that owns the client (CM-6). If no administrator has this name, the client
+    /// has no owner.
     pub owner: Option<Name>,
     pub rights: Rights,
 }
@@ -93,13 +94,13 @@ pub struct Genesis {
     pub identities: List<PublicKey>,
     /// The replicas' names, by replica number.
     pub replica_names: List<Name>,
-    /// The signing keys of the first clients, in the order of [`Genesis::client_ids`].
+    /// The signing keys of the initial clients, in the order of [`Genesis::client_ids`].
     pub clients: List<PublicKey>,
-    /// Their TLS keys.
+    /// The TLS keys of the initial clients.
     pub client_identities: List<PublicKey>,
-    /// Their names and rights.
+    /// The names, owners and rights of the initial clients.
     pub client_profiles: List<ClientProfile>,
-    /// The first administrators.
+    /// The initial administrators.
     pub admins: Admins,
     /// The shared parameters.
     pub parameters: Parameters,
@@ -110,8 +111,9 @@ pub struct Genesis {
 impl Genesis {
     /// The id of the cluster (ID-2).
     ///
-    /// It has two levels, so that a verifier of receipts can derive it from the voting keys and
-    /// names that it uses, without understanding the rest of the genesis.
+    /// The id hashes the replicas' voting keys and names together with a digest of everything else.
+    /// A verifier of receipts can therefore recompute the id from the keys and names that it uses,
+    /// without understanding the rest of the genesis.
     pub fn cluster(&self) -> ClusterId {
         let keys = wire::encode(&self.replicas);
         let names = wire::encode(&self.replica_names);
@@ -220,7 +222,8 @@ pub struct VerifiedGenesis {
     committee: Committee,
     cluster: ClusterId,
     details: Digest,
-    /// From epoch 1 on, each with the record that it proves.
+    /// The cluster file's epoch proofs from epoch 1 on, each with the encoded configuration that it
+    /// proves.
     proven: Vec<(Arc<EpochProof>, Blob)>,
 }
 

@@ -1,7 +1,9 @@
-//! Public keys that ask for a name. Each key signs the whole request, so nobody can register
-//! another's keys, or take over a published request (GV-5).
+//! Requests to register public keys for a client, replica, administrator or party. Each key signs
+//! the whole request, so nobody can register someone else's keys, or reuse a published request
+//! under another name (GV-5).
 //!
-//! That proves possession, not origin. People authenticate a request by comparing its fingerprint.
+//! The signatures prove that the requester holds the keys, but not who the requester is. People
+//! authenticate a request by comparing its fingerprint.
 
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{
@@ -12,7 +14,8 @@ use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire::{self, Blob};
 use quorate_state::{Owner, Rights};
 
-/// The domain of requests that are written before their cluster exists, or without its file.
+/// The signing domain for requests that cannot name a cluster id, because they are written before
+/// the cluster exists or without access to its cluster file.
 const NO_CLUSTER: SigningDomain = SigningDomain(Digest([0; 32]));
 
 const UNSIGNED: Signature = Signature([0; 64]);
@@ -62,13 +65,13 @@ impl ClientRequest {
     }
 }
 
-/// A replica that asks to be admitted. Only its proposer checks the signature: the replica proves
-/// to the cluster that it has the key when it connects.
+/// A request to admit a new replica. Only the administrator who proposes the admission checks the
+/// signature, because the replica proves to the cluster that it holds the key when it connects.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct ReplicaRequest {
     pub id: ReplicaId,
     pub address: Blob,
-    /// Its permanent TLS key.
+    /// The replica's permanent TLS key.
     pub identity: PublicKey,
     pub proof: Signature,
 }
@@ -93,12 +96,14 @@ impl ReplicaRequest {
     }
 }
 
-/// It covers only what an admission contains, so that each approver can compare it.
+/// The fingerprint of a replica's request. It covers only fields that also appear in the proposal
+/// to admit the replica, so that each approver can recompute and compare it.
 pub(super) fn replica_fingerprint(id: ReplicaId, address: &Blob, identity: PublicKey) -> Digest {
     Digest::of_parts(&[b"quorate1 newrepl", &wire::encode(&(id, address, identity))])
 }
 
-/// The key of a new administrator, or the next key of an existing one. The key is its fingerprint.
+/// The key of a new administrator, or the next key of an existing one. This request has no separate
+/// fingerprint, because people compare the key itself.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct AdminRequest {
     pub name: Name,
@@ -145,14 +150,15 @@ impl<T> PartyKeys<T> {
     }
 }
 
-/// The content of a party file (ID-7).
+/// The content of a party file, in which an organisation that wants to take part in a cluster
+/// publishes its name and public keys (ID-7).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct PartyRequest {
-    /// The name of its administrator, its replica and its first client.
+    /// The party's name, which its administrator, its replica and its first client all share.
     pub name: Name,
-    /// The address of its replica.
+    /// The address of the party's replica.
     pub address: Blob,
-    /// The rights of its first client.
+    /// The rights of the party's first client.
     pub rights: Rights,
     pub keys: PartyKeys<PublicKey>,
     pub proofs: PartyKeys<Signature>,

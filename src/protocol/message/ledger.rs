@@ -8,29 +8,32 @@ use quorate_core::types::{Epoch, Seq};
 use quorate_core::wire::List;
 use quorate_state::tree::{Part, Path, Tree, TreeDownload};
 
-/// One record of a snapshot or ledger, not verified yet. The null batch has no body.
+/// One record of a snapshot or a ledger (the exported history of batches), not verified yet. Where
+/// a record has an optional batch, `None` stands for the null batch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum LedgerRecord {
     /// The next epoch begins. Later certificates are signed for it.
     Epoch(EpochProof),
-    /// The state of this checkpoint follows in parts. None for the state with which the epoch
-    /// began, which in epoch 0 is the base of a restored cluster (RS-6).
+    /// Announces the state at this checkpoint, which follows in `Part` records. `None` announces
+    /// the state with which the epoch began. In epoch 0, that is the state from which the cluster
+    /// was restored (RS-6).
     State(Option<CheckpointCertificate>),
-    /// A part of that state. Its parent comes before it.
+    /// A part of the announced state's Merkle tree. Each part comes after its parent.
     Part(Path, Part),
-    /// The next batch.
+    /// The next decided batch, with its commit certificate.
     Decided(CommitCertificate, Option<Batch>),
-    /// A quorum signed the state after an earlier batch. The certificates are in the order of their
-    /// numbers.
+    /// A quorum's certificate for the state after an earlier batch. These records come in ascending
+    /// order of their sequence numbers.
     Checkpoint(CheckpointCertificate),
     /// A batch from a replica's disk, which may or may not be decided.
     Prepared(PreparedCertificate, Option<Batch>),
 }
 
-/// The approximate size of a part in a response.
+/// The approximate size of one part of a state in a response to a client.
 pub const LEDGER_PART_BYTES: usize = 512 << 10;
 
-/// A client's query for records. If it needs epoch proofs first, it gets these instead.
+/// A client's query for records. If the client does not know the epoch of these records yet, the
+/// replica answers with the missing epoch proofs instead.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum LedgerQuery {
     /// The [`LedgerRecord::State`] of the stable checkpoint, for a client that knows this epoch.
@@ -53,9 +56,9 @@ pub enum LedgerQuery {
 pub enum LedgerResponse {
     /// The records; none if the replica does not have them yet.
     Records(List<LedgerRecord>),
-    /// The replica has deleted or skipped them.
+    /// The replica has deleted the records, or never had them because it skipped ahead.
     Gone,
-    /// The client may not read all keys.
+    /// The client lacks the right to read all keys, which ledger queries require.
     Forbidden,
 }
 
@@ -64,7 +67,8 @@ const FILE_PART_BYTES: usize = 1 << 20;
 
 /// The records that follow [`LedgerRecord::State`] for this state.
 pub fn state_records(tree: &Tree) -> impl Iterator<Item = LedgerRecord> {
-    // A download names the subtrees that the parts so far have left out.
+    // We simulate a download of the tree, because the download keeps track of which subtrees the
+    // parts so far have left out.
     let mut download = TreeDownload::new(tree.digest(), Tree::new());
     std::iter::from_fn(move || {
         let (path, _) = download.wanted(1).pop()?;

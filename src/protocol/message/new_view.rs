@@ -23,8 +23,9 @@ use std::collections::BTreeMap;
 pub struct NewViewPlan {
     /// The highest stable checkpoint in the view-changes (`min-s` in the paper).
     pub stable: Seq,
-    /// The chosen digest for each number from there to the highest prepared one: that of the
-    /// certificate with the highest view, or [`NULL`].
+    /// The chosen digest for each sequence number above `stable`, up to the highest prepared one.
+    /// It is the digest of the prepared certificate with the highest view, or [`NULL`] if there is
+    /// no certificate.
     pub chosen: Vec<(Seq, Digest)>,
 }
 

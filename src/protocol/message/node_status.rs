@@ -32,11 +32,12 @@ pub struct NodeStatus {
     pub clock_ms: u64,
     /// How long requests or a view change have waited while the replica executed nothing.
     pub no_progress_ms: u64,
-    /// A voting key that someone else has announced in this replica's name since its start.
+    /// A voting key that someone else has announced in this replica's name since this replica
+    /// started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign_key: Option<String>,
-    /// How long a replica without a voting key must still wait, because it also lost its disk
-    /// recently.
+    /// How long a replica that has lost its voting key must still wait before it can get a new one.
+    /// The wait applies if the replica had already lost its disk a short time before.
     #[serde(default)]
     pub recovery_wait_ms: u64,
     /// The highest protocol version that the program supports.
@@ -82,21 +83,24 @@ pub struct NodeStatus {
     pub stable_certificate: Option<String>,
     /// Whether the replica fetches a state from its peers.
     pub in_state_transfer: bool,
-    /// Whether the replica's state differed from a certified one and is not replaced yet.
+    /// Whether the replica's state has differed from the state that a quorum certified, and has not
+    /// been replaced yet.
     pub diverged: bool,
-    /// The first checkpoint at which the replica's state differed, until an operator dismisses
-    /// that.
+    /// The first checkpoint at which the replica's state differed from the certified state. It is
+    /// reported until an operator dismisses the incident.
     pub diverged_at: Option<u64>,
-    /// Absent in releases before 0.7.
+    /// State transfers and divergence since the process started. Absent in releases before 0.7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub since_start: Option<SinceStart>,
-    /// The replica's state at the checkpoint that waits for a quorum. After a change of release,
-    /// it may have signed another one. Absent if it has none, or does not report it.
+    /// The replica's state at the checkpoint that no quorum has certified yet. If the replica has
+    /// changed its release since, this may differ from the state that it signed. Absent if the
+    /// replica has no such state, or does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub uncertified_state: Option<StateStatus>,
-    /// Absent unless replicas have signed so many different states that none can get a quorum.
+    /// Describes a split, in which the replicas have signed such different states for a checkpoint
+    /// that none of the states can get a quorum. Absent if there is no split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub split: Option<SplitStatus>,
@@ -108,10 +112,11 @@ pub struct NodeStatus {
     /// Whether that timeout is above the setting, because several primaries have stalled.
     #[serde(default)]
     pub has_timeout_grown: bool,
-    /// The busy time after which the replica asks for the next primary.
+    /// The length of a primary's term: how long a view may be busy before this replica asks for a
+    /// routine change to the next primary.
     #[serde(default)]
     pub term_ms: u64,
-    /// How much of that time the current view has used.
+    /// How much of `term_ms` the current view has used.
     #[serde(default)]
     pub term_used_ms: u64,
     /// Time until the replica's next timer expires.
@@ -120,7 +125,8 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub view_change_timer: Option<TimerStatus>,
-    /// Time since the replica's last step. The other times include it.
+    /// Time since the replica last processed an event and published this status. The other times in
+    /// the status are already adjusted by it.
     #[serde(default)]
     pub age_ms: u64,
     /// The last view change that this replica asked for.
@@ -136,8 +142,8 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[doc(hidden)]
     pub floods: Vec<FloodStatus>,
-    /// Whose requests have waited long at this backup in the last ten minutes, and under which
-    /// primary. Absent if none have.
+    /// The parties whose requests have waited long at this backup in the last ten minutes, and
+    /// under which primary. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[doc(hidden)]
     pub waits: Vec<WaitStatus>,
@@ -151,7 +157,8 @@ pub struct NodeStatus {
     /// Numbers about the service's data, by name, and the number of waiting `watches`.
     #[serde(default)]
     pub service: BTreeMap<String, u64>,
-    /// The clients. Absent at the admin address, which needs no key.
+    /// Information about the clients. Absent if the status is read from the admin address, because
+    /// that address requires no authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub clients: Option<ClientsStatus>,
@@ -179,13 +186,13 @@ pub enum Role {
 pub enum ReportedParticipation {
     /// The replica queries its peers before it votes.
     Starting,
-    /// The replica has no voting key in this epoch.
+    /// The replica has no voting key in this epoch, so it cannot vote before the next one.
     AwaitingNextEpoch,
     /// The replica takes part in consensus.
     Voting,
     /// The replica has lost data, runs on an old copy of its data, or runs twice.
     Halted,
-    /// Reported by another version, or by a faulty replica.
+    /// A value that this release does not know, reported by another release or by a faulty replica.
     #[serde(other)]
     Unknown,
 }
@@ -200,12 +207,12 @@ pub enum RunState {
     /// The replica waits until it can write its log.
     #[serde(untagged)]
     Blocked(DiskProblem),
-    /// Holds a text for people: `stopped`, followed by the error if there was one.
+    /// The replica has stopped. The text is `stopped`, followed by the error if there was one.
     #[serde(untagged)]
     Stopped(String),
 }
 
-/// What a replica has found in its files since its start (ST-13).
+/// The results of a replica's integrity checks of its files since it started (ST-13).
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DiskStatus {
     /// Parts of the data directory with damage that is not repaired yet.
@@ -213,7 +220,7 @@ pub struct DiskStatus {
     pub repairs: u64,
     /// Damaged segments in the archive.
     pub archive_gaps: u64,
-    /// Complete checks of all files.
+    /// The number of completed integrity checks of all files.
     pub scrubs: u64,
     pub scrubbed_bytes: u64,
 }
@@ -253,12 +260,12 @@ pub struct ClientsStatus {
 /// A change of members or parameters that waits for the next epoch, or for a replica that may join.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeStatus {
-    /// Replicas that may join and have not done so.
+    /// Replicas that were admitted but have not joined yet.
     pub may_join: Vec<u16>,
     /// Whether the current epoch ends soon.
     pub is_ending: bool,
-    /// Members that have not announced a key for the next epoch yet. It waits about two minutes
-    /// for them.
+    /// Members that have not announced their voting key for the next epoch yet. The cluster waits
+    /// about two minutes for them.
     pub missing_keys: Vec<u16>,
     /// The last sequence number of the current epoch, once it is known.
     pub end: Option<u64>,
@@ -267,9 +274,11 @@ pub struct ChangeStatus {
 /// What has happened to a replica's state since its process started.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SinceStart {
-    /// The latest checkpoint whose state it has fetched instead of computing it.
+    /// The latest checkpoint whose state the replica has fetched from its peers instead of
+    /// computing it.
     pub fetched: Option<u64>,
-    /// The first checkpoint at which its state differed, even if an operator has dismissed that.
+    /// The first checkpoint at which the replica's state differed from the certified state, even if
+    /// an operator has dismissed the incident.
     pub diverged_at: Option<u64>,
 }
 
@@ -280,7 +289,7 @@ pub struct OpenProposal {
     pub id: String,
     /// The parties that have neither approved nor declined it.
     pub waits_for: Vec<String>,
-    /// Whether the party that owns the reporting replica is one of them.
+    /// Whether `waits_for` includes the party that owns the reporting replica.
     #[serde(skip)]
     pub waits_for_owner: bool,
 }
@@ -294,14 +303,16 @@ pub struct StateStatus {
     pub digest: String,
 }
 
-/// A split, as the signatures that one replica holds show it (CP-11).
+/// A split, in which the replicas disagree on the state so much that a checkpoint cannot get a
+/// quorum. Each replica derives this from the checkpoint signatures that it has received (CP-11).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SplitStatus {
     /// The last checkpoint on which a quorum has agreed.
     pub certified: u64,
-    /// The replicas that have signed the last checkpoint of the window.
+    /// The replicas that have already signed the last checkpoint of the window, and so can no
+    /// longer change sides.
     pub signed_last: Vec<u16>,
-    /// Whether no checkpoint is left that could get a quorum.
+    /// Whether every checkpoint in the window is split, so that the window can never advance.
     pub is_final: bool,
 }
 
@@ -361,19 +372,21 @@ pub struct PeerStatus {
     pub reason: Option<String>,
     /// Time since its last message, in milliseconds. Null if none has arrived.
     pub last_seen_ago_ms: Option<u64>,
-    /// How long this replica had been ahead of its last status when that arrived, in milliseconds.
+    /// How far the peer lags, in milliseconds: when its latest status arrived, this replica had
+    /// already been past the position in that status for so long.
     pub behind_ms: Option<u64>,
-    /// The rate at which it takes data, in kbit/s. Null unless this replica has mostly waited for
-    /// that lately.
+    /// The throughput of the link to the peer, in kbit/s. Null unless the link is saturated,
+    /// meaning that this replica has lately spent most of its time waiting to send on it.
     pub saturated_kbit_s: Option<u64>,
-    /// Whether two processes have taken turns with its TLS key in the last minute.
+    /// Whether two different processes have alternately connected with the peer's TLS key in the
+    /// last minute.
     #[serde(default)]
     pub is_key_shared: bool,
-    /// Its view, as it reported.
+    /// The view that the peer last reported.
     pub view: Option<u64>,
-    /// Its last executed sequence number, as it reported.
+    /// The highest executed sequence number that the peer last reported.
     pub executed: Option<u64>,
-    /// Sequence number of its stable checkpoint, as it reported.
+    /// The sequence number of the stable checkpoint that the peer last reported.
     pub stable: Option<u64>,
 }
 
@@ -389,9 +402,10 @@ pub struct WaitStatus {
     pub party: String,
     /// Name of the client whose request has waited longest.
     pub client: String,
-    /// That wait, in milliseconds.
+    /// How long that request has waited, in milliseconds.
     pub longest_ms: u64,
-    /// The views that have ended because a request of this party reached the deadline.
+    /// The number of views that have ended because a request of this party was not executed by its
+    /// deadline.
     pub ended_views: u64,
 }
 
@@ -401,9 +415,9 @@ pub const MAX_REPORTED_FLOODS: usize = 16;
 /// A flood of TLS records or connections, as seen by one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FloodStatus {
-    /// Who has sent it.
+    /// The sender of the flood.
     pub from: FloodSender,
-    /// Time since it was last counted, in milliseconds.
+    /// Time since the flood was last observed, in milliseconds.
     pub ago_ms: u64,
 }
 
@@ -411,11 +425,12 @@ pub struct FloodStatus {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FloodSender {
-    /// The key of this replica has authenticated it.
+    /// The sender has authenticated with the key of this replica.
     Replica(u16),
-    /// A key of this client has authenticated it.
+    /// The sender has authenticated with a key of this client.
     Client(u32),
-    /// No key has authenticated it. For IPv6, this is a /64 network.
+    /// The sender has not authenticated, so only its address is known. For IPv6, this is a /64
+    /// network.
     Address(IpAddr),
 }
 
@@ -511,7 +526,8 @@ impl NodeStatus {
         let connected = 1 + self.peers.iter().filter(|peer| peer.connected).count();
         let is_stuck = Duration::from_millis(self.no_progress_ms) >= MAX_REQUEST_WAIT;
 
-        // Such a replica waits for the state, and not for answers to its start query (ST-12).
+        // A starting replica that is fetching the state is waiting for that state, not for its
+        // peers to answer its start query. We therefore report only `FetchingState` for it (ST-12).
         let starts_by_fetching =
             self.participation == ReportedParticipation::Starting && self.in_state_transfer;
         let reasons = [
@@ -532,7 +548,8 @@ impl NodeStatus {
     }
 }
 
-/// Why a replica does not serve clients. A view change that ends in time is no reason.
+/// Why a replica does not serve clients. A view change does not count as a reason unless it takes
+/// too long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotReady {
     #[error("it has stopped")]
@@ -561,21 +578,22 @@ pub enum NotReady {
 const LARGEST_WRITE_BYTES: u64 = 4 << 20;
 
 /// Whether the data is so close to its limit that large writes are refused. All health checks use
-/// this. With a small limit, the largest writes never fit, so the last 5% count.
+/// this function. A small limit may never have room for the largest write, so the data counts as
+/// full only within the last 5% of the limit.
 pub fn is_data_full(bytes: u64, limit: u64) -> bool {
     limit.saturating_sub(bytes) <= LARGEST_WRITE_BYTES.min(limit / 20)
 }
 
-/// The highest number that a correct replica reported at least, if `max_faulty` of the reports may
-/// be false. None if there are too few reports.
+/// The highest number that some correct replica is sure to have reached, given that up to
+/// `max_faulty` of the reports may be false. Returns `None` if there are too few reports.
 pub fn highest_credible(reported: impl Iterator<Item = u64>, max_faulty: usize) -> Option<u64> {
     let mut reported: Vec<u64> = reported.collect();
     reported.sort_unstable();
     reported.into_iter().rev().nth(max_faulty)
 }
 
-/// Milliseconds without a step, after a timer has expired, from which a replica counts as stalled.
-/// The usual cause is a disk that hangs.
+/// A replica counts as stalled if one of its timers has expired and it has processed nothing for
+/// this many milliseconds. The usual cause is a disk that hangs.
 const STALLED_MS: u64 = 10_000;
 
 impl EvidenceSummary {

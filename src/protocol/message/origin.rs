@@ -15,15 +15,15 @@ use std::collections::BTreeSet;
 pub struct Origin {
     /// The earlier cluster.
     pub cluster: ClusterId,
-    /// The last of its batches that was restored.
+    /// The sequence number of the earlier cluster's last batch that was restored.
     pub seq: Seq,
-    /// The digest of the [`Base`](quorate_state::Base).
+    /// The digest of the restored state, which is called the [`Base`](quorate_state::Base).
     pub base: Digest,
-    /// The number of each first client.
+    /// The ID of each client that the genesis lists.
     pub client_ids: List<ClientId>,
 }
 
-/// Why the first clients of a genesis do not fit the restored clients.
+/// Why the clients that a genesis lists conflict with the clients in the restored state.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientConflict {
     #[error(
@@ -42,8 +42,8 @@ pub enum ClientConflict {
     Key(Name),
 }
 
-/// Numbers first clients with these names. Each gets the number of the restored client with its
-/// name, or a new one.
+/// Assigns IDs to the initial clients with these names. Each gets the ID of the restored client
+/// with the same name or, if there is none, an unused ID.
 pub fn number_clients<'a>(
     names: impl IntoIterator<Item = &'a Name>,
     restored: &[ClientRecord],
@@ -57,7 +57,7 @@ pub fn number_clients<'a>(
 }
 
 impl Genesis {
-    /// The number of each first client.
+    /// The ID of each client that the genesis lists.
     pub fn client_ids(&self) -> Vec<ClientId> {
         match &self.origin {
             Some(origin) => origin.client_ids.to_vec(),
@@ -65,10 +65,11 @@ impl Genesis {
         }
     }
 
-    /// All clients of the first state, by number. `restored` are those of the base, if there is
-    /// one.
+    /// All clients with which the cluster starts, indexed by ID: the `restored` clients, if the
+    /// cluster was restored from a snapshot, merged with those that the genesis lists.
     ///
-    /// Policies rely on the owners of clients, so a base with policies keeps them all (RS-5).
+    /// A sole administrator normally takes over all restored clients. That does not happen if the
+    /// restored state has policies, because policies rely on who owns each client (RS-5).
     pub fn clients_at_start(
         &self,
         restored: &[ClientRecord],
@@ -94,8 +95,9 @@ impl Genesis {
             }
             match clients.get_mut(id.0 as usize) {
                 None => clients.push(first),
-                // The number carries the client's leases and authorship, so no other party may get
-                // it.
+                // Leases and written keys refer to their client by ID, so a revoked client's ID may
+                // be reused only by the same owner, or by a sole administrator who inherits all
+                // clients.
                 Some(known)
                     if known.is_revoked && (known.owner == first.owner || heir.is_some()) =>
                 {
@@ -127,8 +129,9 @@ impl Genesis {
         })
     }
 
-    /// Gives the restored clients to the new administrators, and revokes those whose owner is gone
-    /// (CM-11). `heir` gets all of them.
+    /// Gives each restored client to the new administrator that has its owner's name, and revokes
+    /// the client if there is no such administrator (CM-11). If `heir` is given, that administrator
+    /// gets all clients instead.
     fn with_owners(&self, restored: &[ClientRecord], heir: Option<&Name>) -> Vec<ClientRecord> {
         let adopt = |record: &ClientRecord| {
             let owner = match (&record.owner, heir) {

@@ -20,14 +20,15 @@ use bincode::{Decode, Encode};
 use quorate_core::wire::{self, Blob, List};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Stands where other messages have the index of their variant, and is far above all of those.
+/// Marks a packed new-view. The tag takes the place where other messages encode the index of their
+/// enum variant, and as a number it is far above all valid indices.
 pub(crate) const TAG: [u8; 4] = *b"pack";
 
 #[derive(Encode, Decode)]
 pub(crate) struct PackedNewView {
     /// The new-view, without the prepared certificates of its view-changes.
     outline: Signed<NewView>,
-    /// In ascending order of sequence numbers.
+    /// One table for each proposal, in ascending order of sequence numbers.
     tables: List<Table>,
 }
 
@@ -114,8 +115,9 @@ impl Table {
         Table { proposal, signatures, rows: bits.into() }
     }
 
-    /// Requires exactly this many rows, none of them without bytes. So the sender has paid with a
-    /// bit for each cell that we look at.
+    /// Splits the bitmap into exactly `count` rows, none of which may be empty. The sender must
+    /// thus transmit a bit for each cell that we examine, so a small message cannot cause much
+    /// work.
     fn rows(&self, count: usize) -> Result<impl Iterator<Item = &[u8]>, Reject> {
         let row_bytes = self.signatures.len().div_ceil(8);
         if row_bytes == 0 || count.checked_mul(row_bytes) != Some(self.rows.len()) {

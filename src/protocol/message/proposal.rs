@@ -1,8 +1,10 @@
 //! Proposals, and the votes of administrators (GV-2).
 //!
-//! A proposal contains everything that it depends on: the administrators, names and replaced
-//! values. So it is shown from its bytes alone, and one that misstates any of them is never opened.
-//! It also names its [`Basis`], so that its approvals count only until one of them changes.
+//! A proposal to change the cluster contains everything that it depends on: the administrators, the
+//! names, and the values that it replaces. An approver can therefore review it offline, and the
+//! cluster refuses to open a proposal that misstates any of them. A proposal also names its
+//! [`Basis`], the state for which it was written, so that its approvals stop counting as soon as
+//! something that it depends on changes.
 
 use super::admins::{Admins, MAX_ADMINS};
 use super::basis::{Basis, Staleness};
@@ -19,15 +21,15 @@ use quorate_state::{Amendment, Owner, Policy, Rights};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Maximum changes in a proposal, besides changes of rights. Each may bring signatures that all
-/// replicas verify.
+/// The maximum number of changes in a proposal, not counting changes of a client's rights. The
+/// limit is low because each change may contain signatures that every replica must verify.
 pub const MAX_CHANGES: usize = 4;
 
-/// Maximum changes of rights in a proposal. A policy can come with the rights for all parties that
-/// it names.
+/// The maximum number of changes to clients' rights in a proposal. The limit allows one proposal to
+/// set a policy and also grant rights to every party that the policy names.
 pub const MAX_RIGHTS_CHANGES: usize = MAX_ADMINS;
 
-/// The proposals that the state keeps for each proposer (GV-3).
+/// How many of each proposer's latest proposals the replicated state keeps (GV-3).
 pub const KEPT_PROPOSALS: u64 = 16;
 
 /// Maximum time from the opening of a proposal to its expiry.
@@ -37,7 +39,7 @@ pub const MAX_LIFETIME: Span = Span::seconds(30 * 24 * 3600);
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct ProposalId {
     pub proposer: Name,
-    /// Counts the proposer's proposals, from 1.
+    /// The number of this proposal among those of its proposer, starting at 1.
     pub serial: u64,
 }
 
@@ -47,12 +49,13 @@ impl fmt::Display for ProposalId {
     }
 }
 
-/// A member, or a learner. All fields must match the plan.
+/// Identifies a member or a learner (a replica that was admitted but has not joined yet). All
+/// fields must match what the replicated state has planned for the next epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct ReplicaRef {
     pub id: ReplicaId,
     pub name: Name,
-    /// Its identity key.
+    /// The replica's identity key.
     pub identity: PublicKey,
 }
 
@@ -60,18 +63,19 @@ pub struct ReplicaRef {
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[allow(clippy::large_enum_variant, reason = "a proposal has only a few")]
 pub enum Change {
-    /// A new replica of the proposer may copy the state. It becomes a member when it has done so
-    /// (EP-11).
+    /// Admits a new replica, which the proposer owns. The replica first copies the state, and
+    /// becomes a member once it has done so (EP-11).
     Admit {
         replica: ReplicaRef,
         address: Blob,
         replaces: Option<ReplicaRef>,
     },
-    /// A replica leaves: a member, or one that was admitted.
+    /// Removes a member, or a replica that was admitted but has not joined yet.
     Remove(ReplicaRef),
-    /// A member has another address.
+    /// Changes the address of a member.
     Move(ReplicaRef, Blob),
-    /// `from` must be the parameters that are planned for the next epoch.
+    /// Changes the parameters. `from` must equal those that are currently planned for the next
+    /// epoch.
     SetParameters {
         from: Parameters,
         to: Parameters,
@@ -89,19 +93,21 @@ pub enum Change {
     /// Sets how many administrators must approve a change.
     SetNeeded(u16),
     Client(ClientChange),
-    /// Sets, replaces or lifts the policy of a prefix (PO-1). `from` must be the current one.
+    /// Sets, replaces or removes the policy that restricts writes to the keys with a prefix (PO-1).
+    /// `from` must be the current policy.
     SetPolicy {
         prefix: Blob,
         from: Option<Policy>,
         to: Option<Policy>,
     },
-    /// Deletes or reassigns keys that are owned or write-once (PO-6).
+    /// Deletes keys that an "owned" or "write-once" policy protects, or gives them to another party
+    /// (PO-6).
     AmendKeys(List<Amendment>),
 }
 
 impl Change {
-    /// The parties that get keys by this change. Each must approve it, because it will appear as
-    /// the writer of their values.
+    /// The parties to which this change reassigns protected keys. Each of them must approve the
+    /// change, because that party will appear as the writer of the keys' values.
     pub fn new_holders(&self) -> BTreeSet<&Name> {
         let Change::AmendKeys(amendments) = self else { return BTreeSet::new() };
         let reassignments = amendments.iter().flat_map(|amendment| &amendment.reassignment);
@@ -109,14 +115,15 @@ impl Change {
     }
 }
 
-/// A change of a client. It takes effect with the next operation.
+/// A change to a client. It takes effect from the next operation on, without waiting for a new
+/// epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum ClientChange {
     Add {
         request: Box<ClientRequest>,
         rights: Rights,
     },
-    /// Replaces the keys. The previous ones remain valid for `overlap`.
+    /// Replaces the client's keys. The previous keys remain valid for the duration `overlap`.
     Rotate {
         request: Box<ClientRequest>,
         overlap: Span,
@@ -159,15 +166,15 @@ impl ClientChange {
 pub struct ChangeProposal {
     pub id: ProposalId,
     pub expires: Timestamp,
-    /// The administrators who decide on it.
+    /// The administrators who vote on the proposal.
     pub admins: Admins,
-    /// The state for which it was written (GV-8).
+    /// The point in the cluster's history of changes at which the proposal was written (GV-8).
     pub basis: Basis,
     pub changes: List<Change>,
 }
 
 impl ChangeProposal {
-    /// Whether it exceeds [`MAX_CHANGES`] or [`MAX_RIGHTS_CHANGES`].
+    /// Whether the proposal exceeds [`MAX_CHANGES`] or [`MAX_RIGHTS_CHANGES`].
     pub fn has_too_many_changes(&self) -> bool {
         let changes_rights =
             |change: &&Change| matches!(change, Change::Client(ClientChange::SetRights { .. }));
@@ -175,13 +182,13 @@ impl ChangeProposal {
         of_rights > MAX_RIGHTS_CHANGES || self.changes.len() - of_rights > MAX_CHANGES
     }
 
-    /// The digest that votes sign.
+    /// The digest that administrators sign when they vote on the proposal.
     pub fn digest(&self) -> Digest {
         Digest::of_parts(&[b"quorate1 propose", &wire::encode(self)])
     }
 
-    /// Whether it only rotates and revokes clients of its proposer, who needs nobody for that
-    /// (CM-6).
+    /// Whether the proposal only rotates the keys of, or revokes, clients that its proposer owns.
+    /// An owner may do that without the approval of other administrators (CM-6).
     pub fn is_owners_decision(&self) -> bool {
         let own = Owner::Party(self.id.proposer.clone());
         self.changes.iter().all(|change| match change {
@@ -191,13 +198,14 @@ impl ChangeProposal {
         })
     }
 
-    /// How many administrators must approve it.
+    /// How many administrators must approve the proposal.
     pub fn needed(&self) -> u16 {
         if self.is_owners_decision() { 1 } else { self.admins.needed }
     }
 
-    /// Whether these approvals are enough. A consent policy changes only with its own consent
-    /// (PO-1), and a party gets keys only with its own (PO-6).
+    /// Whether these approvers suffice to execute the proposal. Their number is not all that
+    /// matters: changing a consent policy needs the consent that this policy itself demands (PO-1),
+    /// and a party must approve any change that reassigns keys to it (PO-6).
     pub fn has_enough(&self, approvers: &[Name]) -> bool {
         let has_consent = |change: &Change| match change {
             Change::SetPolicy { from: Some(policy), .. } => policy.is_met_by(approvers),
@@ -210,7 +218,7 @@ impl ChangeProposal {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum AdminVerdict {
     Approve,
-    /// Final: it overrides this administrator's approval.
+    /// Overrides any approval by the same administrator, and cannot be undone.
     Withdraw,
 }
 
@@ -227,7 +235,7 @@ impl AdminVerdict {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct AdminVote {
-    /// The position of the administrator in the proposal.
+    /// The index of the voter in the proposal's list of administrators.
     pub admin: u8,
     pub verdict: AdminVerdict,
     pub signature: Signature,
@@ -237,7 +245,7 @@ pub struct AdminVote {
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct SignedProposal {
     pub proposal: ChangeProposal,
-    /// At most one for each administrator, in their order.
+    /// At most one vote for each administrator, in the order of the proposal's administrators.
     pub votes: List<AdminVote>,
 }
 
@@ -247,7 +255,8 @@ impl SignedProposal {
         SignedProposal { proposal, votes: List::default() }
     }
 
-    /// Adds a vote. Returns the name of the voter; none if the proposal does not list its key.
+    /// Signs and adds a vote. Returns the voter's name, or `None` if the signer's key is not that
+    /// of one of the proposal's administrators.
     pub fn vote(
         &mut self,
         verdict: AdminVerdict,
@@ -263,7 +272,8 @@ impl SignedProposal {
         Some(name)
     }
 
-    /// Records a vote, unless it repeats one or follows a withdrawal. Returns whether it did.
+    /// Records a vote, unless the administrator has already cast the same vote or has withdrawn.
+    /// Returns whether the vote was recorded.
     pub fn record(&mut self, vote: AdminVote) -> bool {
         let votes = &mut self.votes.0;
         match votes.binary_search_by_key(&vote.admin, |known| known.admin) {
@@ -279,7 +289,7 @@ impl SignedProposal {
         true
     }
 
-    /// The administrators with this verdict.
+    /// The administrators who have voted with this verdict.
     pub fn voters(&self, verdict: AdminVerdict) -> List<Name> {
         let votes = self.votes.iter().filter(|vote| vote.verdict == verdict);
         votes
@@ -287,7 +297,8 @@ impl SignedProposal {
             .collect()
     }
 
-    /// Checks the form, and returns the signatures that must be valid.
+    /// Checks that the proposal is well formed, and returns the signatures that the caller must
+    /// still verify.
     pub fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
         let SignedProposal { proposal, votes } = self;
         let ChangeProposal { id, admins, changes, .. } = proposal;
@@ -331,16 +342,18 @@ impl SignedProposal {
 /// What has become of a proposal (GV-3).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum ProposalStatus {
-    /// It waits for approvals.
+    /// The proposal is waiting for approvals.
     Open,
-    /// It is open and had enough approvals, but its changes did not apply then (GV-4).
+    /// The proposal has had enough approvals, but its changes could not be applied at that time. It
+    /// stays open so that an approver can retry (GV-4).
     Blocked(CommandRefusal),
     Executed(Applied),
     Refused(CommandRefusal),
-    /// Its proposer has withdrawn it.
+    /// The proposer has withdrawn the proposal.
     Withdrawn,
     Expired,
-    /// The state is no longer the one that its approvers saw (GV-8).
+    /// Something that the proposal depends on has changed since it was written, so its approvals no
+    /// longer count (GV-8).
     Stale(Staleness),
 }
 
@@ -360,12 +373,14 @@ pub struct ProposalStanding {
 /// The effect of executed changes.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Applied {
-    /// Counts the cluster's changes, from 1 (GV-7).
+    /// The position of this entry among all changes that the cluster has executed, starting at 1
+    /// (GV-7).
     pub number: u64,
     pub seq: Seq,
-    /// The clients that got keys.
+    /// The clients that these changes have given new keys.
     pub clients: List<ClientId>,
-    /// The number of clients that were revoked because of their owner (CM-11).
+    /// The number of clients that were revoked because the party that owned them was removed
+    /// (CM-11).
     pub also_revoked: u32,
 }
 

@@ -1,21 +1,22 @@
 //! Reasons for rejecting a message. The metric `quorate_rejected_messages_total` counts them by
 //! cause.
 
-/// Why a message was rejected. A rejected message has no other effect than this count.
+/// Why a message was rejected. A rejected message is counted in the metric, and has no other
+/// effect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Reject {
     // Found by the verifier, without state.
     /// The bytes are not the canonical encoding of a message.
     Malformed,
-    /// The author is not listed in the genesis.
+    /// The author is not a member of the epoch.
     UnknownAuthor,
     /// The signature is invalid.
     BadSignature,
     /// The signer does not have the required role in that view.
     WrongRole,
-    /// The number or view is too high or zero.
+    /// A number or view is outside its valid range, such as the sequence number 0.
     OutOfRange,
-    /// More items, operations or bytes than the genesis allows.
+    /// The message has more items, operations or bytes than the limits allow.
     TooLarge,
     /// The batch does not match the digest.
     WrongDigest,
@@ -31,7 +32,8 @@ pub enum Reject {
     NoConflict,
     /// The epoch proof does not prove the configuration of the next epoch.
     BadEpochProof,
-    /// The cluster file proves that the epoch ended before this number, or with another state.
+    /// The message contradicts the end of the epoch that our cluster file proves: it has a sequence
+    /// number beyond that end, or certifies another final state.
     ContradictsClusterFile,
 
     // Found by the replica, with its state.
@@ -41,7 +43,7 @@ pub enum Reject {
     FromSelf,
     /// The sender is not a member, and only members may send such a message.
     NotAMember,
-    /// The view is over.
+    /// The message belongs to a view that has ended.
     OldView,
     /// This replica has not entered the view yet.
     FutureView,
@@ -55,22 +57,23 @@ pub enum Reject {
     Duplicate,
     /// The author signed a conflicting message before. Both are kept as evidence.
     Conflict,
-    /// The new-view chose another batch for this number.
+    /// The new-view message chose another batch for this sequence number.
     NotChosen,
     /// A request in the batch is not signed by its client.
     ForgedRequest,
-    /// The proposed time is too far from this replica's clock, and too few replicas accepted it.
+    /// The time in the proposed batch is too far from this replica's clock, and too few other
+    /// replicas have accepted the batch to vouch for it.
     BadTime,
     /// The primary sends empty batches faster than allowed.
     EmptyBatchTooSoon,
     /// The message belongs to another epoch.
     OtherEpoch,
-    /// The announced voting key is not for the next epoch, or replaces another key than the listed
-    /// one.
+    /// The announced voting key is not for the next epoch, or the key that it claims to replace is
+    /// not the one that the state lists.
     WrongNextKey,
-    /// The reported timers do not run, or the replica has reported them already.
+    /// The timers in a timer report are not running, or the sender has reported them already.
     WrongTimer,
-    /// This replica did not ask for that.
+    /// The message is a response that this replica did not ask for.
     Unrequested,
     /// The part of the state does not match the certificate.
     WrongPart,
@@ -78,7 +81,7 @@ pub enum Reject {
     NotHere,
     /// This replica cannot answer yet: it is starting, recovering or behind.
     NotReady,
-    /// The client is not listed.
+    /// The client is not registered with the cluster.
     UnknownClient,
     /// The request is already executed, acknowledged or expired.
     Acknowledged,

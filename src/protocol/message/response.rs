@@ -7,7 +7,8 @@ use bincode::Decode;
 use quorate_core::types::{ClientId, Committee, Nonce, RequestNumber};
 use quorate_core::wire::{self, Malformed};
 
-/// A response to a ledger query gets no further batch once it has this many bytes.
+/// A replica stops adding batches to its response to a ledger query once the response has this many
+/// bytes.
 pub const LEDGER_BATCHES_BYTES: usize = 1 << 20;
 
 /// Bytes reserved for the small fields of a response, such as certificates.
@@ -17,14 +18,15 @@ const SLACK_BYTES: u64 = 128 << 10;
 /// signature.
 const EPOCH_PROOF_BYTES_PER_MEMBER: u64 = 1 << 10;
 
-/// What later versions may append to an epoch proof (EP-22).
+/// The maximum number of bytes that later protocol versions may append to the configuration in an
+/// epoch proof (EP-22).
 const MAX_FURTHER_BYTES: usize = 4 << 10;
 
 /// The kind of a [`ToClient`](crate::ToClient), and the fields that say what it responds to.
 ///
-/// The variants have the same order, and begin with the same fields. So this decodes from the first
-/// bytes of that message, and a client can drop a large response that it has not asked for at
-/// almost no cost.
+/// The variants are in the same order as those of `ToClient`, and begin with the same fields. A
+/// `ResponseHead` can therefore be decoded from the first bytes of a message, which lets a client
+/// drop a large response that it has not asked for at almost no cost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Decode)]
 pub enum ResponseHead {
     Reply(ClientId, RequestNumber),
@@ -49,9 +51,9 @@ impl ResponseHead {
 }
 
 impl Reject {
-    /// Whether a client that rejects a response for this reason has found a signature, certificate
-    /// or proof to be false. A correct replica may be late, behind or in another epoch, but it
-    /// never sends one of these.
+    /// Whether this reason means that a response contained a forged signature, certificate or
+    /// proof. A correct replica may be late, behind or in another epoch, but it never sends a
+    /// forgery.
     pub fn is_forgery(self) -> bool {
         matches!(self, Reject::BadSignature | Reject::BadCertificate | Reject::BadEpochProof)
     }
@@ -60,10 +62,10 @@ impl Reject {
 impl Parameters {
     /// Maximum bytes of a message from a correct replica to a client.
     pub fn max_response_bytes(&self, committee: Committee) -> usize {
-        // An event with its previous value may be twice as large as a result.
+        // A watch event that includes the key's previous value may be twice as large as a result.
         let data = self.result_bytes.saturating_mul(2);
-        // Pages and ledger responses are filled up to a size, and their last entry may be of any
-        // size.
+        // A replica adds entries to a page of watch events or a ledger response until it reaches a
+        // target size, so the message can exceed that target by one entry of the maximum size.
         let filled = MAX_CREDIT.max(LEDGER_BATCHES_BYTES as u64);
         let largest = data.max(self.batch_bytes).saturating_add(filled);
         let epoch_proofs = (MAX_EPOCH_PROOFS * max_epoch_proof_bytes(committee)) as u64;

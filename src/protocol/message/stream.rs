@@ -1,32 +1,38 @@
-//! The messages of watches (RD-8, RD-12, RD-13).
+//! The messages of watches (RD-8, RD-12, RD-13). Each replica sends a watch's events to the client
+//! as a **stream** of **pages**. For flow control, the client sends **grants** of **credit**, which
+//! is the number of bytes that the stream may still send.
 
 use bincode::{Decode, Encode};
 use quorate_core::types::{Digest, Epoch, RequestNumber, Span};
 use quorate_core::wire::{Blob, List};
 use quorate_state::stream::{Position, Topic};
 
-/// Maximum credit of a stream, in bytes.
+/// The maximum flow-control credit that a client can grant to a stream, in bytes.
 pub const MAX_CREDIT: u64 = 1 << 20;
 
-/// Time without a grant after which a replica forgets a stream.
+/// A replica forgets a stream if the client has sent no `Grant` for it for this long.
 pub const STREAM_LIFETIME: Span = Span::seconds(10);
 
-/// Maximum bytes of an event that all streams carry in full.
+/// Events up to this size are sent in full by every replica. For larger events, most replicas send
+/// only a digest.
 pub const MAX_INLINE_BYTES: usize = 256;
 
-/// The credit that an event uses besides its bytes: about its memory in the client.
+/// The credit that an event uses in addition to its own bytes. This approximates the memory
+/// overhead of storing the event in the client.
 const EVENT_OVERHEAD: u64 = 128;
 
-/// Identifies a stream among those of one process at one replica.
+/// Identifies a stream among those that one replica sends to one client process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct StreamId {
     /// The number of the watch.
     pub watch: RequestNumber,
-    /// A stream with more restarts replaces the previous one.
+    /// How often the client has restarted this stream. A stream with a higher count replaces the
+    /// watch's previous stream.
     pub restarts: u64,
 }
 
-/// Starts a stream, or gives it credit. A repeated grant has no further effect.
+/// A client's message that starts a stream of watch events, or gives the stream credit to send more
+/// bytes. Repeating a grant has no further effect.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Grant {
     pub stream: StreamId,
@@ -35,27 +41,30 @@ pub struct Grant {
     pub from: Position,
     /// The highest [`Page::spent`] that the client has received.
     pub spent: u64,
-    /// How much more the stream may spend.
+    /// How many bytes of credit the stream may use beyond `spent`.
     pub credit: u64,
-    /// Whether the stream carries large events in full (RD-13).
+    /// Whether this replica is a carrier: one of the `f + 1` replicas that send large events in
+    /// full, while the others send only digests (RD-13).
     pub is_carrier: bool,
 }
 
-/// A message of a stream.
+/// One message in the stream of watch events from a replica to a client.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Page {
     pub stream: StreamId,
-    /// Streams of different epochs do not count together.
+    /// The replica's epoch. The client counts matching events together only if they come from the
+    /// same epoch.
     pub epoch: Epoch,
-    /// The credit that the stream has used, with this page.
+    /// The total credit that the stream has used so far, including this page.
     pub spent: u64,
-    /// The position that this page continues.
+    /// The position in the stream from which this page continues.
     pub from: Position,
     /// The next events, each with its revision.
     pub events: List<(u64, StreamedEvent)>,
-    /// There are no other events up to this revision.
+    /// The revision up to which the stream is complete with this page.
     pub through: u64,
-    /// Whether the replica cannot continue, for example without the history or the client's right.
+    /// Whether the replica cannot continue the stream, for example because it no longer has the
+    /// history or because the client may not read the keys.
     pub is_refused: bool,
 }
 
@@ -76,7 +85,8 @@ pub enum StreamedEvent {
 }
 
 impl StreamedEvent {
-    /// An event as replicas other than the carriers send it.
+    /// The event as a replica sends it if it is not a carrier (RD-13): in full if the event is
+    /// small, and otherwise as a digest.
     pub fn abridged(event: &Blob) -> StreamedEvent {
         if event.len() <= MAX_INLINE_BYTES {
             return StreamedEvent::Full(event.clone());
@@ -84,8 +94,8 @@ impl StreamedEvent {
         StreamedEvent::Digest(Digest::of(event), u32::try_from(event.len()).unwrap_or(u32::MAX))
     }
 
-    /// The credit that the event uses. It is the same in both forms, so that no stream runs far
-    /// ahead of the carriers.
+    /// The credit that the event uses. A digest costs as much as the full event, so that streams of
+    /// digests cannot run far ahead of the streams that carry the events in full.
     pub fn cost(&self) -> u64 {
         match self {
             StreamedEvent::Full(event) => StreamedEvent::cost_of(event),

@@ -11,7 +11,8 @@
 use quorate_core::types::{Committee, ReplicaId, Span};
 use std::collections::BTreeMap;
 
-/// Sources are used side by side while their times differ by at most the timeout divided by this.
+/// Several sources are asked in parallel as long as the times that we have spent waiting for them
+/// differ by at most the timeout divided by this number.
 const TOLERANCE_DIVISOR: u64 = 4;
 
 /// How long a replica or client has waited for each source.
@@ -19,19 +20,22 @@ const TOLERANCE_DIVISOR: u64 = 4;
 pub struct TimeShares {
     timeout: Span,
     spent: BTreeMap<ReplicaId, Span>,
-    /// A time that `W` sources have had, so no faulty one can raise it above all correct ones.
+    /// The `f + 1`-th highest time in `spent`. At least one correct source has used this much, so
+    /// faulty sources cannot inflate the value.
     usual: Span,
 }
 
 impl TimeShares {
-    /// Begins with equal shares, for answers that are late after this time.
+    /// Starts with no time charged to any source. `timeout` is the time after which an answer
+    /// counts as late.
     pub fn new(timeout: Span) -> TimeShares {
         TimeShares { timeout, spent: BTreeMap::new(), usual: Span::ZERO }
     }
 
-    /// Divides a time among the sources that were awaited during it.
+    /// Charges a period of waiting, in equal parts, to the sources that we were waiting for.
     pub fn charge(&mut self, awaited: &[ReplicaId], time: Span, members: Committee) {
-        // A source that had nothing to give for an hour must not be owed an hour.
+        // A source that we have not asked for an hour must not then get every turn for an hour. So
+        // we treat each source as at most one timeout behind the usual time.
         let least = self.usual.minus(self.timeout);
         for source in awaited {
             let spent = self.spent.entry(*source).or_default();
@@ -44,7 +48,8 @@ impl TimeShares {
         self.usual = times.into_iter().nth_back(members.faults()).unwrap_or_default();
     }
 
-    /// Returns the candidates whose turn it is. The first one has had the least time.
+    /// Returns the candidates that may be asked now, starting with the one for which we have waited
+    /// least.
     pub fn in_turn(&self, mut candidates: Vec<ReplicaId>) -> Vec<ReplicaId> {
         candidates.sort_by_key(|source| self.spent(*source));
         let least = candidates.first().map_or(Span::ZERO, |first| self.spent(*first));
@@ -55,8 +60,8 @@ impl TimeShares {
 
     /// Whether a source has had more than its share, so that nobody should wait for it.
     ///
-    /// It is always the turn of a source that is the only candidate, and a faulty one can arrange
-    /// that: it claims to have a batch just before the others do.
+    /// Taking turns is not enough, because a source that is the only candidate is always asked. A
+    /// faulty source can arrange that by claiming to have a batch just before the others do.
     pub fn is_used_up(&self, source: ReplicaId) -> bool {
         self.spent(source) > self.usual.plus(self.timeout)
     }
@@ -72,8 +77,8 @@ mod tests {
 
     const TIMEOUT: Span = Span(500);
 
-    /// Asks for one answer after the other, until `total` has passed. Each source always takes the
-    /// same time. Returns how much the last one has got.
+    /// Requests one answer after another until `total` has passed. Each source always takes the
+    /// same time to answer. Returns how much of the total time the last source has used.
     fn time_of_last(shares: &mut TimeShares, answer_times: &[u64], total: u64) -> u64 {
         let members = Committee::new(4).expect("a valid size");
         let mut times = vec![0; answer_times.len()];
@@ -86,7 +91,7 @@ mod tests {
         times[times.len() - 1]
     }
 
-    /// TR-5
+    /// Each source gets an equal share of the time, however fast it answers (TR-5).
     #[test]
     fn neither_a_slow_nor_a_quick_source_gets_more_than_its_share() {
         for answer_times in [[2, 2, 480], [400, 400, 1]] {
@@ -95,7 +100,7 @@ mod tests {
         }
     }
 
-    /// TR-5
+    /// A source that was not asked for a long time does not get all that time later (TR-5).
     #[test]
     fn source_cannot_save_its_share_for_later() {
         let mut shares = TimeShares::new(TIMEOUT);

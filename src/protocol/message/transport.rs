@@ -6,13 +6,15 @@ use bincode::{Decode, Encode};
 use quorate_core::types::{Committee, Instant, Seq, Span};
 use quorate_core::wire::{List, Priority};
 
-/// Up to this size, a second copy of a payload costs less than the round trip that would avoid it.
+/// Payloads up to this size count as small: sending one that the recipient may already have costs
+/// less than the round trip of asking first.
 pub const SMALL_BYTES: usize = 4 << 10;
 
-/// What is left for payloads on the slowest supported link, 5 Mbit/s.
+/// The throughput that remains for payloads on the slowest supported link, which has 5 Mbit/s.
 const MIN_BYTES_PER_SECOND: u64 = 512 << 10;
 
-/// A faulty peer gains at most this much on a timeout, however large the cluster is.
+/// The most by which a timeout is extended for a transfer in progress, however large the cluster
+/// is. The cap limits the delay that a faulty peer can cause by trickling data.
 const MAX_EXTENSION: Span = Span::seconds(20);
 
 /// Maximum items in an offer.
@@ -24,8 +26,8 @@ pub fn transfer_time(bytes: u64) -> Span {
 }
 
 impl Parameters {
-    /// `E`: the time in which the slowest supported link carries the largest request to all backups
-    /// (TR-3).
+    /// The most by which a timeout is extended for a transfer in progress (`E` in TR-3). This is
+    /// the time that the slowest supported link needs to carry the largest request to all backups.
     pub fn max_extension(&self, members: Committee) -> Span {
         transfer_time(self.bundle_bytes).times(members.size() as u64 - 1).min(MAX_EXTENSION)
     }
@@ -43,31 +45,37 @@ impl ActiveEpoch {
     }
 }
 
-/// Arrives after everything that its sender has sent so far (TR-2).
+/// A small message that is queued behind everything that its sender has sent so far. If a marker
+/// arrives and an earlier message has not, that message is lost and not merely late (TR-2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub struct Marker {
-    /// By the sender's monotonic clock.
+    /// When the marker was sent, by the sender's monotonic clock.
     pub sent: Instant,
-    /// The time in the status that this marker answers. The recipient's earlier fetches are
-    /// answered, or lost.
+    /// The `sent` time of the recipient's status message that this marker answers. Any fetch that
+    /// the recipient sent before that status has been answered by now, or is lost.
     pub status: Instant,
-    /// The sender's own proposals up to this number were sent before the marker, or never will be.
+    /// Any proposal of the sender up to this sequence number was sent before the marker, or will
+    /// never be sent.
     pub proposed: Seq,
-    /// Whether the sender has offered items, and must learn soon whether they are lost (NC-2).
+    /// Whether the sender has offered requests to the primary. If so, the primary replies with its
+    /// status at once, so that the sender soon learns whether the offer was lost (NC-2).
     pub has_offered: bool,
 }
 
-/// Items that wait at a backup. The primary fetches those that it lacks (NC-2).
+/// A backup's list of the requests and other items that it holds and that have not been proposed.
+/// The primary fetches those that it lacks (NC-2).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Offer {
-    /// By the backup's monotonic clock.
+    /// When the offer was sent, by the backup's monotonic clock.
     pub sent: Instant,
-    /// Each with whether its first number is still open at the backup.
+    /// The key of each item, and whether its first operation is still waiting for execution at the
+    /// backup.
     pub items: List<(ItemKey, bool)>,
 }
 
 impl PeerMessage {
-    /// TR-1
+    /// The priority of this message on a connection. Small messages such as votes overtake bulk
+    /// data, so that they never wait behind a large batch (TR-1).
     pub fn priority(&self) -> Priority {
         match self {
             PeerMessage::Relay(_)
@@ -108,8 +116,8 @@ impl ClientMessage {
 }
 
 impl ToClient {
-    /// The priority of this message, whose encoding has this many bytes (TR-1). The pages of a
-    /// stream stay in order.
+    /// The priority of this message, whose encoding has this many bytes (TR-1). Pages of watch
+    /// events are always bulk, so that a small page cannot overtake an earlier large one.
     pub fn priority(&self, bytes: usize) -> Priority {
         let is_bulk =
             bytes > SMALL_BYTES || matches!(self, ToClient::Marker(..) | ToClient::Page(_));

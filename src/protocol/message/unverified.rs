@@ -24,8 +24,8 @@ pub enum ReceivedMessage {
 
 /// A message that passed all checks but that of its signatures.
 ///
-/// Its content already has the type of a verified one. So that field is private, and only
-/// [`Verifier::verify_messages`] gives it out.
+/// The content already has the type of a verified message, although its signatures are unchecked.
+/// The field is therefore private, and only [`Verifier::verify_messages`] gives it out.
 pub struct UnverifiedMessage {
     content: ReceivedMessage,
     checks: Vec<Check>,
@@ -120,7 +120,8 @@ impl<S: Scheme> Verifier<S> {
 }
 
 impl UnverifiedMessage {
-    /// Whether the sender asks for data for which a replica may search a whole window.
+    /// Whether answering this message may make the replica search its whole window of sequence
+    /// numbers. The sender is charged for that extra work.
     pub fn is_query(&self) -> bool {
         let peer = match &self.content {
             ReceivedMessage::Peer(_, peer) => peer,
@@ -144,7 +145,7 @@ impl UnverifiedMessage {
         self.checks.len()
     }
 
-    /// The bytes that their verification hashes.
+    /// The number of bytes that must be hashed to verify the signatures.
     pub fn signed_bytes(&self) -> usize {
         self.checks.iter().map(|check| check.statement.len()).sum()
     }

@@ -1,7 +1,7 @@
 //! Types that tell whether the clients' signatures in a batch are valid (NC-5, OP-1).
 //!
-//! A batch arrives as [`UnverifiedBatch`]. A backup accepts a proposal only with a
-//! [`VerifiedBatch`] batch. There are two ways to one:
+//! A batch arrives as an [`UnverifiedBatch`], but a backup accepts a proposal only with a
+//! [`VerifiedBatch`]. There are two ways to obtain one:
 //!
 //! - [`super::Verifier::check`] verifies every signature, or its [parts](super::BatchPart) do.
 //! - Enough other replicas accepted the batch ([`VerifiedBatch::checked_by_others`]).
@@ -40,9 +40,11 @@ use std::collections::BTreeSet;
 pub enum Proposed {
     /// The null batch, which has no content.
     Null,
-    /// Within all limits and without duplicates. The clients' signatures are not verified.
+    /// The batch is within all limits and has no duplicate items. The clients' signatures are not
+    /// verified yet.
     Unverified(UnverifiedBatch),
-    /// Above a limit, or with a duplicate item. Acceptable only if a new-view chose it.
+    /// The batch exceeds a limit or has a duplicate item. It is acceptable only if a new-view chose
+    /// it, because it may then already be decided.
     Invalid(Batch, Reject),
 }
 
@@ -110,7 +112,8 @@ impl UnverifiedBatch {
 
     /// The batch without a check of the signatures.
     ///
-    /// Use it only if a new-view or a certificate shows the digest (NC-7).
+    /// Use this only if a new-view or a certificate names the batch's digest. Such a batch may
+    /// already be decided, so a replica must not refuse it (NC-7).
     pub fn exempt(self) -> Batch {
         self.0
     }
@@ -135,10 +138,11 @@ impl VerifiedBatch {
         self.0.size()
     }
 
-    /// Accepts the batch of a proposal if `W` replicas other than `own` did (OP-1).
+    /// Treats a proposed batch as verified if `f + 1` replicas other than `own` have accepted it.
+    /// At least one of them is correct, so the clients' signatures must be valid (OP-1).
     ///
-    /// The pre-prepare counts for the primary, matching prepares for backups. Each replica counts
-    /// once.
+    /// The pre-prepare shows that the primary has accepted the batch, and a matching prepare shows
+    /// the same for a backup. Each replica counts once.
     pub fn checked_by_others<'a>(
         committee: Committee,
         own: ReplicaId,
@@ -169,7 +173,8 @@ impl VerifiedBatch {
         self.0.digest()
     }
 
-    /// The batch as a type that requires a new check.
+    /// Returns the batch as an `UnverifiedBatch`, so that it must be checked again before it is
+    /// accepted.
     pub fn as_unverified(&self) -> UnverifiedBatch {
         UnverifiedBatch(self.0.clone())
     }

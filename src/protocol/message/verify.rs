@@ -29,7 +29,8 @@ use quorate_core::wire;
 use quorate_state::stream::MAX_PREVIOUS_RANGES;
 use std::sync::Arc;
 
-/// Maximum signed messages in a start answer: one of each kind.
+/// The maximum number of signed votes in the answer to a starting replica's query: one of each
+/// kind.
 const MAX_SIGNATURES: usize = 6;
 
 /// Maximum epoch proofs in a message.
@@ -84,20 +85,22 @@ impl<S: Scheme> Verifier<S> {
                 return Ok((self.epoch.number(), self.overtaken_epoch_proofs(epoch, message)?));
             }
 
-            // We have no keys for another epoch, and its format may differ. So the content is not
-            // decoded. The replica only learns that the sender is elsewhere, and helps it with
-            // epoch proofs.
+            // We have no voting keys for another epoch, and its message format may differ, so we do
+            // not decode the content. The replica only learns that the sender is in another epoch,
+            // and can send it epoch proofs if it is behind.
             return Ok((epoch, VerifiedPeerMessage::OtherEpoch));
         }
         let message = PeerMessage::decode_in(&self.epoch, message)?;
         Ok((epoch, self.peer(message)?))
     }
 
-    /// Verifies what is still new of the proofs that follow an earlier epoch (EP-8). A faulty peer
-    /// can hurry to send us one proof, and that must not make the others' answers worthless.
+    /// Handles epoch proofs that start in an epoch that we have already left, by verifying only
+    /// those that lead beyond our current epoch (EP-8). If we dropped the message, a faulty peer
+    /// could quickly send us a single proof and so make the longer answers of correct peers
+    /// useless.
     ///
-    /// If nothing is new, the replica does not hear of the message. It would answer, and two
-    /// replicas could send their proofs back and forth for ever.
+    /// If no proof is new, the message is rejected here. Otherwise the replica would answer with
+    /// its own proofs, and two replicas could send their proofs back and forth for ever.
     fn overtaken_epoch_proofs(
         &self,
         epoch: Epoch,
@@ -148,7 +151,8 @@ impl<S: Scheme> Verifier<S> {
             }
             PeerMessage::Status(status) => VerifiedPeerMessage::Status(self.status(status)?),
             PeerMessage::Fetch(fetch) => VerifiedPeerMessage::Fetch(self.fetch(fetch)?),
-            // The replica keeps a batch only if a proposal or certificate names its digest.
+            // The batch needs no check here, because the replica keeps it only if a proposal or
+            // certificate names its digest.
             PeerMessage::Batch(batch) => VerifiedPeerMessage::Batch(batch),
             PeerMessage::Decided(certificate, batch) => self.decided(certificate, batch)?,
             PeerMessage::Part(seq, path, part) => {
@@ -255,11 +259,13 @@ impl<S: Scheme> Verifier<S> {
         let certificate = self.certificate(epoch_proof.certificate.clone())?;
         let record = epoch_proof.proved_record().ok_or(Reject::BadEpochProof)?;
         let next = self.epoch.followed_by(&record).ok_or(Reject::BadEpochProof)?;
-        // Every later state of the epoch has this entry, too. Only the first one begins it.
+        // Every later checkpoint of the new epoch contains the same configuration record, so we
+        // require the certificate of the checkpoint at which that epoch begins.
         ensure(next.start() == certificate.seq(), Reject::BadEpochProof)?;
 
-        // The members of an old epoch may have kept their keys, and could sign another end for it.
-        // We stay with the end that we know (EP-9).
+        // The members of an old epoch may have kept their voting keys, and could sign a different
+        // final checkpoint for it. If our cluster file already proves how the epoch ended, we
+        // accept no other ending (EP-9).
         let known = self.epoch.genesis().proof_after(self.epoch.number());
         let is_same = known.is_none_or(|known| known.has_checkpoint(&certificate));
         ensure(is_same, Reject::ContradictsClusterFile)?;
@@ -301,7 +307,8 @@ impl<S: Scheme> Verifier<S> {
         Ok(VerifiedPeerMessage::Decided(self.certificate(certificate)?, batch))
     }
 
-    /// Checks the limits of a batch, but not the clients' signatures, which is expensive.
+    /// Checks the limits of a batch. The clients' signatures are left for later, because verifying
+    /// them is expensive.
     pub fn proposed(&self, batch: Batch) -> Proposed {
         let parameters = &self.epoch.parameters;
         if batch.items().len() as u64 > parameters.batch_items
@@ -337,8 +344,8 @@ impl<S: Scheme> Verifier<S> {
         }
     }
 
-    /// A status is unsigned, and only a hint. It must not make its receiver allocate much, or
-    /// overflow.
+    /// Checks the bounds of a status message. A status is an unsigned hint, so we only ensure that
+    /// it cannot make the receiver allocate much memory or overflow a number.
     fn status(&self, status: StatusMessage) -> Result<StatusMessage, Reject> {
         let slots = status.slots.len() as u64;
         if slots > self.epoch.parameters.window
@@ -421,7 +428,8 @@ pub trait Rules {
     /// Checks the body, and collects the signatures in it.
     fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict;
 
-    /// Checks what one correct replica may get wrong, but no quorum.
+    /// Checks the additional rules for a body in a certificate. A single correct replica may break
+    /// them, for example if its state has diverged, but a quorum must not.
     fn quorum_rules(&self, _: &ActiveEpoch) -> Verdict {
         Ok(())
     }
@@ -438,11 +446,11 @@ impl<'a> SignatureChecks<'a> {
         SignatureChecks { context, collected: Vec::new() }
     }
 
-    /// The key that signs votes or other messages of an author.
+    /// Looks up the key that must have signed a body that does not name its own key.
     fn key(&self, author: Author) -> Result<PublicKey, Reject> {
         let key = match author {
             Author::Replica(id) => self.context.epoch.voting_key(id),
-            // A client's body names its key.
+            // A client's request names its own signing key, so there is nothing to look up.
             Author::Client(_) => None,
         };
         key.ok_or(Reject::UnknownAuthor)
@@ -494,7 +502,9 @@ impl<'a> SignatureChecks<'a> {
         ensure(self.context.committee.primary(view) == by, Reject::WrongRole)
     }
 
-    /// Removed replicas may have kept the keys of an epoch that has ended (EP-9).
+    /// Rejects a sequence number beyond the proven end of this epoch. Removed replicas may have
+    /// kept their voting keys, and could otherwise extend the history of an epoch that has ended
+    /// (EP-9).
     fn require_in_epoch(&self, seq: Seq) -> Verdict {
         let end = self.context.epoch.proven_end();
         ensure(end.is_none_or(|end| seq <= end), Reject::ContradictsClusterFile)
@@ -509,7 +519,8 @@ fn ensure(holds: bool, reject: Reject) -> Verdict {
     if holds { Ok(()) } else { Err(reject) }
 }
 
-/// Requires the batch that matches the digest; none for the null batch.
+/// Requires the batch to match the digest. The batch may be absent only if the digest is that of
+/// the null batch.
 fn require_body(digest: quorate_core::types::Digest, batch: Option<&Batch>) -> Verdict {
     let matches = match batch {
         Some(batch) => batch.digest() == digest,
@@ -528,7 +539,7 @@ fn require_number(seq: Seq) -> Verdict {
 }
 
 fn require_place(view: View, seq: Seq) -> Verdict {
-    // Number 0 is the state before the first batch.
+    // Sequence number 0 stands for the state before the first batch, so nobody can vote on it.
     if seq == Seq::GENESIS {
         return Err(Reject::OutOfRange);
     }
@@ -545,14 +556,15 @@ impl Rules for Request {
         {
             return Err(Reject::TooLarge);
         }
-        // Replicas store each result until the client acknowledges it. The window bounds how many
-        // that can be (CL-4).
+        // Replicas store each result until the client acknowledges it. To bound that storage, a
+        // request may run at most `client_window` operations ahead of the acknowledged number
+        // (CL-4).
         let end = self.acknowledged.0.saturating_add(parameters.client_window);
         let is_in_window = self.last().is_some_and(|last| last.0 <= end);
         ensure(self.acknowledged < self.first && is_in_window, Reject::OutOfRange)?;
         // A command carries the signatures of administrators. They are checked here, in parallel
-        // and before ordering, so that execution can rely on them. One command of a limited size
-        // bounds that work (GV-1).
+        // and before ordering, so that execution can rely on them. To bound that work, a request
+        // may contain only one command, of a limited size (GV-1).
         let mut commands = self.operations.iter().filter(|operation| Command::is_one(operation));
         let Some(command) = commands.next() else { return Ok(()) };
         ensure(commands.next().is_none() && command.len() <= MAX_COMMAND_BYTES, Reject::TooLarge)?;
@@ -607,14 +619,16 @@ impl Rules for super::bodies::Checkpoint {
         checks.require_in_epoch(self.seq)?;
         require_place(View::FIRST, self.seq)?;
 
-        // Where a later version takes its checkpoints is a matter between its replicas (EP-22).
+        // A protocol version that is newer than ours may take its checkpoints at other sequence
+        // numbers, so we check the position only for versions that we know (EP-22).
         let epoch = &checks.context.epoch;
         ensure(epoch.has_later_version() || epoch.is_checkpoint(self.seq), Reject::OutOfRange)
     }
 
     fn quorum_rules(&self, epoch: &ActiveEpoch) -> Verdict {
-        // One diverged replica may sign a wrong state. But if a quorum certifies another last state
-        // than the one that we know, the old members are forging history (EP-9).
+        // A single replica whose state has diverged may sign a wrong digest. But if a quorum
+        // certifies another final state for the epoch than the one that our cluster file proves,
+        // the former members are forging history (EP-9).
         let end = epoch.genesis().proof_after(epoch.number()).map(|proof| &proof.certificate);
         let agrees = end.is_none_or(|end| end.seq() != self.seq || end.digest() == self.digest);
         ensure(agrees, Reject::ContradictsClusterFile)
@@ -624,7 +638,8 @@ impl Rules for super::bodies::Checkpoint {
 impl Rules for ViewChange {
     fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         require_view(self.view)?;
-        // A correct replica prepares only within its window. The limit bounds our work.
+        // A correct replica prepares only within its window, so it never has more certificates than
+        // that. Rejecting longer lists bounds the signatures that we must verify.
         if self.view == View::FIRST || self.prepared.len() as u64 > checks.window() {
             return Err(Reject::BadViewChange);
         }
@@ -638,7 +653,8 @@ impl Rules for ViewChange {
             // distant number would make it huge.
             let is_in_order = previous < certificate.seq() && certificate.seq() <= end;
 
-            // A view-change reports on the views before its own.
+            // A view-change may contain only certificates from views before the one that it asks
+            // for.
             let is_earlier = certificate.view() < self.view;
             if !is_in_order || !is_earlier {
                 return Err(Reject::BadViewChange);
@@ -657,7 +673,8 @@ impl Rules for NewView {
             return Err(Reject::BadNewView);
         }
         checks.require_primary(self.by, self.view)?;
-        // The view-changes come first: only valid ones bound the work of the next step.
+        // We check the view-changes first, because the work of computing the expected pre-prepares
+        // is bounded only if the view-changes are valid.
         self.check_view_changes(checks)?;
         self.check_pre_prepares(checks)
     }
@@ -697,8 +714,8 @@ impl NewView {
         self.view_changes.iter().try_for_each(|change| checks.signed(change))
     }
 
-    /// Requires exactly the proposals that follow from the view-changes (VC-11). The primary may
-    /// choose its quorum, but nothing else.
+    /// Requires exactly the pre-prepares that follow from the view-changes (VC-11). The primary may
+    /// choose which view-changes form its quorum, but they then determine the batches.
     fn check_pre_prepares(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         let view_changes = self.view_changes.iter().map(|change| &change.body);
         let expected = new_view::choose(checks.context.epoch.start(), view_changes)

@@ -6,5 +6,6 @@ pub use quorate_core::format::SUPPORTED_VERSIONS as SUPPORTED;
 /// The highest supported version. New clusters get it.
 pub const LATEST: u16 = *SUPPORTED.end();
 
-/// The version from which new-views travel with each signature once (TR-6).
+/// The first protocol version that compresses new-view messages by sending each distinct signature
+/// only once (TR-6).
 pub(crate) const PACKED_NEW_VIEWS: u16 = 4;

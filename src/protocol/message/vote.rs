@@ -18,7 +18,7 @@ pub struct VoteId {
     pub kind: VoteKind,
     /// The view of the vote; 0 for a checkpoint.
     pub view: View,
-    /// The number voted on; 0 for a view-change or new-view.
+    /// The sequence number voted on; 0 for a view-change or new-view.
     pub seq: Seq,
 }
 
@@ -27,7 +27,7 @@ pub trait Vote: Body + PartialEq {
     /// Identifies the vote among those of its author.
     fn id(&self) -> VoteId;
 
-    /// The digest voted for. That of a view-change or new-view covers the whole body.
+    /// The digest voted for. For a view-change or new-view, this is the digest of the whole body.
     fn digest(&self) -> Digest;
 
     /// The replica that voted.
@@ -93,8 +93,9 @@ macro_rules! vote_kinds {
                 match self { $(Evidence::$kind(a, b) => a.body.conflicts_with(&b.body),)* }
             }
 
-            /// Collects the two signatures. Only they count: a faulty replica's vote may break any
-            /// rule.
+            /// Collects the two signatures for verification. The other rules for votes are not
+            /// checked, because two conflicting votes prove a fault even if they are otherwise
+            /// invalid.
             pub(super) fn collect(&self, checks: &mut SignatureChecks<'_>) -> Result<(), Reject> {
                 match self { $(Evidence::$kind(a, b) => checks.both_signatures::<$kind>(a, b),)* }
             }
@@ -135,7 +136,8 @@ macro_rules! vote_kinds {
     };
 }
 
-// The body, how evidence stores it, and its view, number and digest.
+// Each row gives a kind of vote, the type in which `Evidence` stores it, and expressions for its
+// view, sequence number and digest.
 vote_kinds! {
     PrePrepare(Signed<PrePrepare>): |body| body.view, body.seq, body.digest;
     Prepare(Signed<Prepare>): |body| body.view, body.seq, body.digest;

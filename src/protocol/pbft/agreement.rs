@@ -20,15 +20,17 @@ pub struct AgreementOptions {
     pub id: ReplicaId,
     /// All members.
     pub committee: Committee,
-    /// Names the epoch in each signature, so that a vote counts in no other one (MS-1).
+    /// Identifies the epoch in each signature, so that a vote cannot be replayed in another epoch
+    /// (MS-1).
     pub domain: SigningDomain,
     /// This replica's voting key. Without one, it only learns what the others decide.
     pub signer: Option<Arc<dyn Signer>>,
     /// The checkpoint with which the epoch begins.
     pub start: Seq,
-    /// How many numbers above the stable checkpoint may be open.
+    /// How many sequence numbers above the stable checkpoint may be proposed and voted on.
     pub window: u64,
-    /// How many numbers to reserve ahead (OP-3). With 0, each vote waits for its sync.
+    /// How many numbers a vote reservation covers, so that pre-prepares and prepares for them can
+    /// be sent before they are synced (OP-3). With 0, each vote waits for its sync.
     pub reservation: u64,
 }
 
@@ -44,7 +46,8 @@ pub struct Agreement {
     pub(crate) vote_reservation: VoteReservation,
     /// The batches that the caller holds.
     pub(crate) batches: BTreeSet<Digest>,
-    /// Up to this number, no peer is known to need our votes (VC-12).
+    /// We have decided all batches up to this number, and know of no peer that still needs our
+    /// votes on them. So we don't vote on them again in a new view (VC-12).
     pub(crate) settled: Seq,
     pub(crate) outputs: VecDeque<Output>,
 }
@@ -88,7 +91,8 @@ impl Agreement {
         self.mode = Mode::Voting;
         self.vote_guard.forget_left_views();
 
-        // We may have accepted proposals before we knew that they belong to the next epoch.
+        // Until now, we did not know where the epoch ends, so we may have accepted proposals beyond
+        // the end. We drop them, because those numbers belong to the next epoch.
         self.checkpoints.set_end(end);
         self.views.remove_above(self.window_end());
         self.advance_all_slots();
@@ -132,8 +136,8 @@ impl Agreement {
         digest == NULL || self.batches.contains(&digest)
     }
 
-    /// A peer may forward any signed message, also one of ours. Ours count only when we sign them,
-    /// together with their log records.
+    /// Rejects a message that this replica has signed itself, which a peer may have sent back. We
+    /// count our own votes only when we sign them, because that is when they are logged.
     pub(crate) fn require_other(&self, author: ReplicaId) -> Result<(), Reject> {
         if author == self.id { Err(Reject::FromSelf) } else { Ok(()) }
     }

@@ -1,8 +1,8 @@
 //! The certificates that outlive a view.
 //!
-//! A view change drops all slots, but these stay until a stable checkpoint covers them.
-//! Prepared certificates go into this replica's view-changes. Commit certificates tell it what to
-//! execute, and convince peers that are behind.
+//! A view change drops all proposals and votes, but certificates stay until a stable checkpoint
+//! covers them. Prepared certificates go into this replica's view-changes. Commit certificates tell
+//! the replica what to execute, and convince peers that are behind.
 
 use quorate_core::types::{Digest, Seq};
 use quorate_message::{CommitCertificate, PreparedCertificate, Verified};

@@ -15,7 +15,8 @@ pub(crate) struct Checkpoints {
     /// first, because signatures of the previous epoch do not count. The new members sign it again,
     /// so that they can prove the state to others (EP-7).
     certificate: Option<Verified<CheckpointCertificate>>,
-    /// Our vote for the start of the epoch, while that has no certificate.
+    /// Our vote for the checkpoint at which the epoch began, until that checkpoint has a
+    /// certificate.
     vote_for_start: Option<Verified<Signed<Checkpoint>>>,
     /// The votes on checkpoints within the window.
     votes: BTreeMap<Seq, Tally<Checkpoint>>,
@@ -40,7 +41,8 @@ impl Checkpoints {
         self.end = end;
     }
 
-    /// Whether a number may get a checkpoint certificate that this replica lacks.
+    /// Whether this replica still needs a checkpoint certificate for this number. It does above the
+    /// stable checkpoint, and for the epoch's first checkpoint until that is certified.
     pub(crate) fn is_open(&self, seq: Seq) -> bool {
         seq > self.stable || (seq == self.stable && self.certificate.is_none())
     }
@@ -121,8 +123,9 @@ impl Agreement {
         }
     }
 
-    /// Keeps a certificate if it is the first one for the start of the epoch, which is stable
-    /// already (EP-7). Returns whether it is.
+    /// Stores the certificate for the checkpoint at which the epoch began, which is stable even
+    /// before it is certified (EP-7). Returns false, and does nothing, if the certificate is for
+    /// another checkpoint or we already have one.
     pub fn certify_start(&mut self, certificate: &Verified<CheckpointCertificate>) -> bool {
         let is_first = certificate.seq() == self.stable() && self.stable_certificate().is_none();
         if is_first {
@@ -137,7 +140,8 @@ impl Agreement {
     /// The certified state must be durable here, because it replaces the certificates. `end` is the
     /// last number of the epoch, if that state or a later one fixes it. The window stops there.
     ///
-    /// An old checkpoint has no effect. Nor has the last one, which begins a new agreement instead.
+    /// The call has no effect for an old checkpoint. It also has none for the epoch's last
+    /// checkpoint, at which the caller begins a new agreement instead.
     pub fn make_stable(&mut self, certificate: Verified<CheckpointCertificate>, end: Option<Seq>) {
         if certificate.seq() <= self.stable() || Some(certificate.seq()) == end {
             return;
@@ -156,7 +160,8 @@ impl Agreement {
         self.certificates.remove_through(stable);
         self.views.remove_through(stable);
 
-        // No slot exists there any more, so we cannot cast these votes again.
+        // The slots up to the stable checkpoint are gone, so we can never vote on those numbers
+        // again, and the guard may forget our votes on them.
         self.vote_guard.forget_settled(stable, self.view());
     }
 
@@ -188,7 +193,8 @@ impl Agreement {
         Ok(())
     }
 
-    /// This replica's votes for checkpoints that lack a stable certificate, to send them again.
+    /// This replica's votes for checkpoints that are not yet stable and certified, so that the
+    /// caller can send them again.
     pub fn own_checkpoint_votes(&self) -> impl Iterator<Item = &Signed<Checkpoint>> {
         let tallies = self.checkpoints.votes.values();
         tallies.filter_map(|tally| tally.vote_of(self.id)).map(|vote| &**vote)

@@ -57,7 +57,8 @@ fn main() {
     exchange(&mut replicas[1..]);
     assert!(replicas[3].send_new_view(&[1, 2, 3].map(ReplicaId)));
 
-    // Their view-changes leave it no choice for number 1. It fetches that batch, and decides it.
+    // The view-changes force replica 3 to keep the batch at number 1. It fetches the batch, and
+    // then decides it.
     assert_eq!(replicas[3].next_seq(Seq::GENESIS), Some(Seq(2)));
     replicas[3].on_batch(batch);
     exchange(&mut replicas[1..]);

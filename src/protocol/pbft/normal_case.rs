@@ -13,20 +13,22 @@ use quorate_message::{
 };
 use std::collections::BTreeSet;
 
-/// What has become of a pre-prepare.
+/// What the caller must do with a pre-prepare that was not rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Admission {
-    /// Its number is open. If its batch is valid, pass it to [`Agreement::accept`].
+    /// No proposal is accepted for this number yet. Check the batch, and if it is valid, pass the
+    /// pre-prepare to [`Agreement::accept`].
     NeedsCheck,
-    /// It is accepted already. Its batch needs no check, but may still be missing.
+    /// The same proposal is accepted already. Its batch needs no check, but may still be missing.
     Accepted,
 }
 
 /// # The normal case
 impl Agreement {
-    /// The next number to propose, if this replica may propose now. `executed` is the number of
-    /// the caller's state, which may have skipped some by a state transfer.
+    /// The next number to propose, if this replica may propose now. `executed` is the last number
+    /// that the caller's state includes, which a state transfer may have moved beyond our
+    /// proposals.
     pub fn next_seq(&self, executed: Seq) -> Option<Seq> {
         if !self.may_vote() || !self.views.is_primary() || self.must_resign(executed) {
             return None;
@@ -36,15 +38,15 @@ impl Agreement {
 
     /// Whether this primary can propose nothing more in its view (OP-5).
     ///
-    /// A batch that it proposed for the next number before a crash may be missing in the log. A
-    /// second one would be an equivocation.
+    /// Before a crash, the primary may have proposed a batch for the next number that is missing
+    /// from its log. Proposing a second batch for that number would be an equivocation.
     pub fn must_resign(&self, executed: Seq) -> bool {
         let next = self.views.next_seq(executed).filter(|_| self.views.is_primary());
         next.is_some_and(|next| self.vote_guard.must_abstain(self.view(), next))
     }
 
-    /// Proposes a batch that the caller holds, for the number that [`Agreement::next_seq`] gave.
-    /// A higher one would be safe, too, but leave a gap until the next view.
+    /// Proposes a batch that the caller holds, for the number that [`Agreement::next_seq`] gave. A
+    /// higher number would be safe, too, but would leave a gap until the next view.
     pub fn propose(&mut self, seq: Seq, digest: Digest) {
         assert_eq!(self.next_seq(seq.previous()), Some(seq), "we may propose this number");
         assert!(seq > self.stable(), "the guard has forgotten the votes up to the checkpoint");
@@ -61,7 +63,8 @@ impl Agreement {
 
     /// Judges a proposal, which the primary of its view has signed (NC-4).
     ///
-    /// Checking a batch takes time, so this comes first, and says whether that is needed.
+    /// Validating a batch takes time, so the caller calls this first, and learns from the result
+    /// whether the batch needs to be validated.
     pub fn on_pre_prepare(
         &mut self,
         proposal: &Verified<Signed<PrePrepare>>,
@@ -81,8 +84,9 @@ impl Agreement {
             return Err(Reject::Conflict);
         }
 
-        // These numbers may have been decided in an earlier view, so the primary has no say about
-        // them. What its new-view has chosen was accepted when it came into our window.
+        // The numbers that the new-view covers may have been decided in an earlier view, so the
+        // primary may not propose anything else for them. We accept the new-view's own proposals in
+        // `accept_chosen`, as soon as they are in our window.
         if !self.views.is_free(seq) {
             return Err(Reject::NotChosen);
         }
@@ -97,7 +101,8 @@ impl Agreement {
 
     /// Accepts a proposal whose batch the caller holds and has found valid.
     pub fn accept(&mut self, proposal: Verified<Signed<PrePrepare>>) -> Result<(), Reject> {
-        // During the check, we may have accepted another proposal or left the view.
+        // While the caller was checking the batch, we may have accepted another proposal or left
+        // the view.
         if self.on_pre_prepare(&proposal)? == Admission::Accepted {
             return Err(Reject::Duplicate);
         }
@@ -158,7 +163,7 @@ impl Agreement {
         Ok(())
     }
 
-    /// Casts all votes and decisions that are possible for a number now.
+    /// Takes each step that is now possible for a number: prepare, commit and decide.
     fn advance_slot(&mut self, seq: Seq) {
         if seq <= self.settled {
             return;
@@ -177,7 +182,8 @@ impl Agreement {
 
     /// Tells all replicas which proposal this backup has accepted (NC-8).
     fn try_prepare(&mut self, seq: Seq) {
-        // The pre-prepare is the primary's vote. With a prepare, it would count twice.
+        // The primary sends no prepare, because its pre-prepare is its vote, and it must not count
+        // twice.
         if !self.may_vote() || self.views.is_primary() {
             return;
         }
@@ -193,8 +199,9 @@ impl Agreement {
             return;
         }
 
-        // After a crash, we may have prepared this number without a trace in the log or the slot.
-        // The guard knows where that is possible (OP-4).
+        // Before a crash, we may have sent a prepare for this number that never reached the log. A
+        // new prepare could contradict it, so the guard refuses numbers where that is possible
+        // (OP-4).
         let body = Prepare { view: self.view(), seq, digest, by: self.id };
         if !self.vote_guard.allows(&body) {
             return;
@@ -220,7 +227,8 @@ impl Agreement {
             return;
         }
 
-        // Our record may be the only copy of a decided batch that survives a power failure.
+        // We commit only if we hold the batch, because it is logged with the certificate. That may
+        // be the only copy of a decided batch that survives a power failure.
         if !self.has_batch(digest) {
             return;
         }
@@ -249,8 +257,8 @@ impl Agreement {
 
     /// Decides a number once a quorum of commits match.
     ///
-    /// This replica need not be one of them, nor have seen the proposal: signed commits convince
-    /// anybody.
+    /// This replica need not have committed, or even have seen the proposal, because a quorum of
+    /// signed commits proves the decision to anybody.
     fn try_decide(&mut self, seq: Seq) {
         if self.certificates.is_decided(seq) {
             return;

@@ -16,12 +16,15 @@ pub enum Output {
     Persist(Record),
     /// Send this to the other replicas, once all earlier records are synced (ST-1).
     SendAfterSync(Message),
-    /// Send this to the other replicas without waiting, because a reservation covers it (OP-3).
+    /// Send this vote to the other replicas without waiting for a sync. A reservation on disk
+    /// already keeps the replica from contradicting the vote after a crash (OP-3).
     SendNow(ReservableVote),
-    /// Pass this to [`on_reserved`](crate::Agreement::on_reserved), once all earlier records are
-    /// synced.
+    /// Once all earlier records are synced, pass this view and number to
+    /// [`on_reserved`](crate::Agreement::on_reserved). That tells the agreement that its vote
+    /// reservation is on disk.
     ConfirmAfterSync(View, Seq),
-    /// Something has happened. By now, the agreement may have gone further.
+    /// A step of the algorithm has happened. The agreement may have taken further steps by the time
+    /// the caller sees this event.
     Event(Event),
 }
 
@@ -30,12 +33,13 @@ pub enum Output {
 pub enum Record {
     /// This primary has proposed a new batch. Store the batch with it.
     PrePrepare(Verified<Signed<PrePrepare>>),
-    /// This primary has proposed a batch in its new-view.
+    /// This primary has proposed a batch as part of its new-view.
     Chosen(Verified<Signed<PrePrepare>>),
     /// This backup has accepted a proposal.
     Prepare(Verified<Signed<Prepare>>),
-    /// The certificate behind a commit of this replica. Store the batch with it: that may be the
-    /// only copy of a decided batch that survives a power failure.
+    /// The prepared certificate on which a commit of this replica is based. Store the batch with
+    /// this record, because it may be the only copy of a decided batch that survives a power
+    /// failure.
     Prepared(Verified<PreparedCertificate>),
     /// This replica has voted for a checkpoint.
     Checkpoint(Verified<Signed<Checkpoint>>),
@@ -45,7 +49,8 @@ pub enum Record {
     ViewChange(Verified<Signed<ViewChange>>),
     /// This replica has entered a view.
     NewView(Verified<Signed<NewView>>),
-    /// In this view, votes up to this number may leave before their own records are synced.
+    /// A vote reservation: in this view, pre-prepares and prepares up to this number may be sent
+    /// before their own records are synced.
     Reserved(View, Seq),
 }
 
@@ -73,19 +78,22 @@ pub enum ReservableVote {
 /// A step of the algorithm.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// This is the one proposal for its view and number. If a new-view has chosen it, its batch may
-    /// be missing: fetch that, and call [`on_batch`](crate::Agreement::on_batch).
+    /// This replica has accepted a proposal, and will accept no other for that view and number. If
+    /// the proposal came in a new-view, its batch may be missing. Then fetch the batch, and call
+    /// [`on_batch`](crate::Agreement::on_batch).
     Accepted(Verified<Signed<PrePrepare>>),
-    /// A peer's prepare or commit for this digest has entered a tally.
+    /// This replica has counted a peer's prepare or commit for this digest.
     Counted(ReplicaId, VoteId, Digest),
-    /// The next message is a commit, which may let others decide this number.
+    /// This replica has signed a commit, which follows as the next output. Once it is sent, other
+    /// replicas may be able to decide this number.
     CommitSigned(View, Seq),
-    /// This batch has this number for ever. Decisions come in any order.
+    /// This batch is decided for this sequence number, which is final. Decisions may be reported in
+    /// any order.
     Decided(Seq, Digest),
-    /// Another replica has left all views below this one.
+    /// Another replica has sent a view-change for this view, and so has left all lower views.
     AskedForView(ReplicaId, View),
-    /// This replica has left its view, or its wait for one. These accepted proposals are undecided,
-    /// and the next view may drop them.
+    /// This replica has left its view, or has stopped waiting for a new-view. The list holds the
+    /// proposals that it had accepted but not decided, which the next view may drop.
     LeftView(Vec<(Seq, Digest)>),
     /// This replica has entered a view. Its votes in that view follow.
     Entered(Arc<EnteredView>),

@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 /// # Restarts
 impl Agreement {
-    /// Continues an epoch in the same view, and refuses the same votes as before.
+    /// Rebuilds an agreement from the records of its log. The replica continues in the same view,
+    /// and will not contradict any vote that it cast before.
     ///
-    /// Then name the batches in the log with [`Agreement::on_batch`]. Nothing is signed before
-    /// [`Agreement::begin_voting`].
+    /// Afterwards, call [`Agreement::on_batch`] for each batch that the log holds. Nothing is
+    /// signed before [`Agreement::begin_voting`].
     pub fn restart(options: AgreementOptions, records: Vec<Record>) -> Agreement {
         let mut agreement = Agreement::new(options);
         if lacks_new_view(&records) {
@@ -32,14 +33,16 @@ impl Agreement {
             agreement.views.accept(proposal);
         }
 
-        // A crash may have separated the new-view in the log from its pre-prepares.
+        // A primary logs its new-view first, and then each of its pre-prepares. A crash may have
+        // come in between, so we log the pre-prepares again.
         if let Some(entered) = agreement.views.entered().cloned() {
             agreement.persist_own_proposals(&entered);
         }
         agreement
     }
 
-    /// Keeps a decision that the caller has logged itself, and does not report it again.
+    /// Restores a commit certificate that the caller has logged itself. The caller knows this
+    /// decision already, so no event reports it.
     pub fn restore_decision(&mut self, certificate: Verified<CommitCertificate>) {
         let seq = certificate.seq();
         if self.require_window(seq).is_ok() && !self.certificates.is_decided(seq) {
@@ -47,9 +50,9 @@ impl Agreement {
         }
     }
 
-    /// The guard remembers each vote, whatever its view. The slots get only those of the current
-    /// view, so that they count towards its quorums again. A compacted log may repeat a record, so
-    /// duplicates are ignored.
+    /// Replays one record of the log. The vote guard remembers the votes of all views, so that we
+    /// never contradict them. Votes of the current view also return to their slots, where they
+    /// count towards quorums again. A compacted log may repeat a record, so duplicates are ignored.
     fn replay(&mut self, record: Record) {
         match record {
             Record::PrePrepare(proposal) | Record::Chosen(proposal) => {
@@ -68,8 +71,9 @@ impl Agreement {
                 }
             }
             Record::Prepared(certificate) => self.restore_prepared(certificate),
-            // It may have left already, so it counts even if the state was damaged since. Otherwise
-            // the last intact copy of that state might never get its certificate (ST-12).
+            // We may have sent this vote already, so we keep it even if our copy of the state has
+            // been damaged since. Otherwise the last intact copy, at another replica, might never
+            // get enough votes for its certificate (ST-12).
             Record::Checkpoint(vote) => {
                 self.vote_guard.remember_logged(&vote.body);
                 self.checkpoints.add_own_vote(vote);
@@ -99,7 +103,7 @@ impl Agreement {
         let digest = certificate.digest();
 
         // Commits are not logged. We logged this certificate in order to commit, so we must assume
-        // that the commit has left.
+        // that we have sent the commit.
         self.vote_guard.remember_logged(&Commit { view, seq, digest, by: self.id });
         if let Some(slot) = self.views.restored_slot(view, seq) {
             slot.proposal = Some(certificate.verified_proposal());
@@ -120,7 +124,8 @@ impl Agreement {
             }
         }
 
-        // The head of a compacted log repeats the latest new-view.
+        // A compacted log begins with a copy of the latest new-view, so we may have entered this
+        // view already.
         if self.views.has_reached(view) {
             return;
         }
@@ -130,15 +135,15 @@ impl Agreement {
 
     /// The records with which a compacted log begins.
     ///
-    /// Once these are synced, a restart gets them first, and then the votes and prepared
-    /// certificates above the stable checkpoint. It must get no other older record: an old
-    /// reservation would replace the one in the head.
+    /// Once these records are synced, the caller must pass them to a restart first, followed by the
+    /// votes and prepared certificates above the stable checkpoint. It must pass no other older
+    /// record, because an old reservation would replace the current one.
     pub fn log_head(&self) -> Vec<Record> {
         assert!(self.is_drained(), "the head must not be ahead of the log");
         let mut head = Vec::from_iter(self.stable_certificate().cloned().map(Record::Stable));
 
-        // A peer may show us this vote. If we had forgotten it, we would conclude that our log was
-        // rolled back, and halt (ST-5).
+        // After a restart, a peer may show us our vote for the epoch's first checkpoint. If our log
+        // lacked that vote, we would conclude that the log was rolled back, and halt (ST-5).
         head.extend(self.checkpoints.vote_for_start().cloned().map(Record::Checkpoint));
 
         // Without these two, we would restart in view 0, and could vote in views that we have left.
@@ -151,7 +156,8 @@ impl Agreement {
 
     /// The prepared certificate of the highest number that may still be decided (RD-4).
     ///
-    /// The latest new-view may have left out others.
+    /// A certificate from an earlier view does not count if the latest new-view ends below its
+    /// number, because its batch cannot have been decided.
     pub fn highest_open_prepared(&self) -> Option<&Verified<PreparedCertificate>> {
         self.certificates
             .all_prepared()
@@ -162,8 +168,9 @@ impl Agreement {
 
 /// Whether a log has a vote before the new-view of its view, and so has lost data (ST-6).
 ///
-/// A replica votes only in a view that it has entered. Without that record, the vote would be in
-/// the guard but in no slot, and a primary would try to use its number again.
+/// A replica votes only in a view that it has entered, so an intact log has the new-view first.
+/// Without the new-view, the replay would give the vote to the vote guard but not to a slot, and a
+/// primary would try to propose the same number again.
 fn lacks_new_view(records: &[Record]) -> bool {
     let mut entered = View::FIRST;
     for record in records {

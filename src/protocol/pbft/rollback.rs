@@ -1,7 +1,8 @@
 //! Notices a log that has lost synced records, e.g. because an old copy was put back (ST-5).
 //!
-//! Before it votes, a replica lets its peers show it its own latest signatures. This is only a
-//! second line of defence, because they may not have seen the lost vote.
+//! Before a restarted replica votes, it asks its peers for the latest messages that they hold with
+//! its signature, and looks for those in its log. Each peer replies with a **start answer**. This
+//! is only a second line of defence, because the peers may not have seen the lost vote.
 
 use crate::Agreement;
 use crate::agreement::Mode;
@@ -14,7 +15,8 @@ use quorate_message::{
 impl Agreement {
     /// Halts if a peer shows a vote of this replica that its log should have, and lacks.
     pub fn compare_log_with(&mut self, answer: &VerifiedStartAnswer) {
-        // Once we vote, we forget old votes, so we could no longer judge an answer.
+        // Once we have begun to vote, we forget old votes. We could then mistake a forgotten vote
+        // in an answer for one that the log has lost.
         if self.mode != Mode::Listening {
             return;
         }
@@ -25,7 +27,7 @@ impl Agreement {
         }
     }
 
-    /// Whether the log has lost data. Then this replica must not begin to vote.
+    /// Whether the log has lost data, in which case this replica must not begin to vote.
     pub fn is_halted(&self) -> bool {
         self.mode == Mode::Halted
     }
@@ -34,7 +36,7 @@ impl Agreement {
     /// sound log would still have it, but this one does not.
     ///
     /// A false alarm would let any peer stop a correct replica, by showing it an old vote. So this
-    /// must follow what the log keeps:
+    /// check must match exactly what the log keeps:
     ///
     /// | vote | its record | stays in the log until |
     /// | --- | --- | --- |
@@ -54,7 +56,8 @@ impl Agreement {
             VoteKind::ViewChange => vote.view > self.view(),
             // Our new-view for the current view stays in the log.
             VoteKind::NewView => vote.view >= self.view(),
-            // A crash may lose votes in a reserved range, and the guard allows for that.
+            // Votes in a reserved range are sent before they are synced, so even an intact log may
+            // lack them after a crash. The vote guard abstains there instead.
             VoteKind::PrePrepare | VoteKind::Prepare if may_be_unlogged => false,
             // The log drops the votes up to the stable checkpoint.
             VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > self.stable(),
@@ -65,7 +68,7 @@ impl Agreement {
     }
 }
 
-/// A signed vote in a start answer.
+/// A signed vote that a peer has shown us in its start answer.
 struct ShownVote {
     by: ReplicaId,
     id: VoteId,

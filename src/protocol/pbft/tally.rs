@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 /// Maximum conflicting votes kept for each replica.
 ///
-/// Two prove that the replica is faulty. Both count for their digests, so the order in which they
-/// arrive does not matter.
+/// Two different votes prove that the replica is faulty, so there is no need to keep more. Both
+/// count for their digests, so the order in which they arrive does not matter.
 const MAX_VOTES_PER_REPLICA: usize = 2;
 
 /// The votes for one number in one view, or for one checkpoint.
@@ -25,7 +25,7 @@ impl<T> Default for Tally<T> {
 pub(crate) enum Counted<T> {
     /// The first vote of this replica.
     First,
-    /// The replica voted for another digest before: its earlier vote.
+    /// The replica has voted for another digest before. This is the earlier vote.
     Conflicting(Box<Verified<Signed<T>>>),
 }
 
@@ -46,7 +46,7 @@ impl<T: Vote> Tally<T> {
         Ok(counted)
     }
 
-    /// The votes for a digest, in the order of replicas; one for each.
+    /// The votes for a digest, at most one from each replica, in the order of the replicas' ids.
     pub fn matching(&self, digest: Digest) -> impl Iterator<Item = &Verified<Signed<T>>> {
         self.votes.values().flatten().filter(move |vote| vote.body.digest() == digest)
     }

@@ -32,18 +32,19 @@ impl Agreement {
             prepared: prepared.cloned().map(Verified::into_inner).collect(),
         };
 
-        // Signing this closes all lower views. A commit there could otherwise decide a batch that
-        // the list above does not mention.
+        // Once we have signed the view-change, the guard refuses all votes in lower views. A late
+        // commit there could otherwise decide a batch that the list above does not mention.
         let view_change = self.vote_guard.sign(body);
         self.vote_guard.forget_left_views();
 
-        // The record keeps these views closed after a restart, too.
+        // We log the view-change, so that we don't vote in the lower views after a restart either.
         self.persist(Record::ViewChange(view_change.clone()));
         self.send_after_sync(Message::ViewChange(view_change.clone()));
         self.views.add_view_change(view_change);
     }
 
-    /// Handles the view-change of a peer. Keeps the one for the highest view of each.
+    /// Handles the view-change of a peer. For each peer, only the view-change for the highest view
+    /// is kept.
     pub fn on_view_change(
         &mut self,
         view_change: Verified<Signed<ViewChange>>,
@@ -51,7 +52,8 @@ impl Agreement {
         let ViewChange { view, by, .. } = view_change.body;
         self.require_other(by)?;
 
-        // A checkpoint certificate proves itself, however old the message around it is.
+        // A checkpoint certificate carries the signatures of a quorum, so we can use it even if the
+        // view-change around it is outdated.
         if let Some(certificate) = view_change.stable() {
             self.report(Event::Certified(certificate));
         }
@@ -85,11 +87,12 @@ impl Agreement {
         all.filter(move |view_change| may_lead && view_change.body.view == self.view())
     }
 
-    /// Sends the new-view that follows from the candidates of these authors, and enters the view
-    /// (VC-9). Any quorum is safe.
+    /// Builds a new-view from the view-changes of these authors, sends it, and enters the view
+    /// (VC-9). It is safe to pick any quorum of the candidates.
     ///
-    /// Returns false, and does nothing, if they are too few. A faulty author can withdraw its
-    /// candidate at any time, by asking for a later view.
+    /// Returns false, and does nothing, if fewer than a quorum of the authors have a view-change
+    /// for this view. That can happen at any time, because a faulty author can replace its
+    /// view-change by one for a later view.
     #[must_use]
     pub fn send_new_view(&mut self, authors: &[ReplicaId]) -> bool {
         let view = self.view();
@@ -98,7 +101,7 @@ impl Agreement {
         let quorum = self.committee.quorum();
         let picked = Vec::from_iter(picked.take(quorum).cloned().map(Verified::into_inner));
 
-        // Fewer could miss a decided batch.
+        // With fewer view-changes than a quorum, the new view could miss a decided batch.
         if picked.len() < quorum {
             return false;
         }
@@ -122,8 +125,8 @@ impl Agreement {
 
     /// Records the pre-prepares of this replica's own new-view one by one.
     ///
-    /// A compaction keeps only the latest new-view. With these records, they stay in the log until
-    /// their numbers are stable, like all other votes.
+    /// Compacting the log keeps only the latest new-view. With records of their own, the
+    /// pre-prepares stay in the log until their numbers are stable, like all other votes.
     pub(crate) fn persist_own_proposals(&mut self, new_view: &EnteredView) {
         if new_view.body.by == self.id {
             let stable = self.stable();
@@ -150,8 +153,8 @@ impl Agreement {
             return Err(Reject::OldView);
         }
 
-        // After a restart, we must still know which numbers this new-view has settled. Otherwise we
-        // could accept a second one, with other batches.
+        // After a restart, we must still know which batches this new-view has chosen. Otherwise we
+        // could accept a second new-view for the same view, with other batches.
         self.persist(Record::NewView(new_view.clone()));
         self.enter_view(new_view);
         Ok(())
@@ -159,15 +162,17 @@ impl Agreement {
 
     /// Enters a view, and votes on its chosen batches again (VC-12).
     ///
-    /// That includes batches that we have executed, because a replica that has not may need our
-    /// votes for its quorum. [`Agreement::skip_votes_on_decided`] can save most of these.
+    /// That includes batches that we have executed, because a replica that has not decided them may
+    /// need our votes for its quorum. [`Agreement::skip_votes_on_decided`] can save most of these
+    /// votes.
     fn enter_view(&mut self, entered: EnteredView) {
         let entered = Arc::new(entered);
         self.report(Event::LeftView(self.undecided()));
         let early_votes = self.views.take_early_votes();
         self.views.enter(Arc::clone(&entered), self.stable());
 
-        // We may never have sent a view-change, so the lower views may still be open.
+        // We may enter this view without having sent a view-change. In that case, the guard does
+        // not know yet that it must refuse votes in lower views.
         self.vote_guard.enter_view(entered.body.view);
 
         // A replica that is still starting needs its old votes, to compare them with the copies
@@ -182,7 +187,8 @@ impl Agreement {
 
         self.accept_chosen();
         for vote in early_votes {
-            // A vote that no longer fits is dropped, as if it had arrived now.
+            // These votes arrived before the new-view. We handle each as if it had arrived now, and
+            // drop it if it is rejected.
             let _ = match vote {
                 EarlyVote::Prepare(vote) => self.on_prepare(vote),
                 EarlyVote::Commit(vote) => self.on_commit(vote),
@@ -192,18 +198,20 @@ impl Agreement {
 
     /// Accepts the proposals of the new-view, as far as they are in the window.
     ///
-    /// Their batches are not checked again. One may look too old by now, and yet it must not be
-    /// refused (NC-7).
+    /// Their batches are not checked again. A chosen batch may already be decided, so we must not
+    /// refuse it, even if its timestamp looks too old by now (NC-7).
     pub(crate) fn accept_chosen(&mut self) {
         for proposal in self.views.unaccepted_chosen(self.stable(), self.window_end()) {
             self.accept_proposal(proposal);
         }
     }
 
-    /// Makes a view change cheaper: later views get no votes on the batches decided so far (VC-12).
+    /// Makes a view change cheaper: in later views, this replica will not vote again on the batches
+    /// that it has decided so far (VC-12).
     ///
-    /// Leaving out a vote is always safe, and the certificates of earlier views stay. But a peer may
-    /// need those votes. So whoever calls this must also call [`Agreement::on_peer_progress`].
+    /// Leaving out a vote is always safe, and the certificates of earlier views stay. But a peer
+    /// that is behind may need those votes, so whoever calls this must also call
+    /// [`Agreement::on_peer_progress`].
     pub fn skip_votes_on_decided(&mut self) {
         self.settled = self.certificates.decided_through();
     }

@@ -25,8 +25,8 @@ struct Active {
     slots: BTreeMap<Seq, Slot>,
     /// The next number that this replica proposes as primary.
     next_seq: Seq,
-    /// The last number that the new-view has settled. Up to it, this replica accepts only the
-    /// chosen batches (NC-7).
+    /// The last number that the new-view covers. Up to this number, the replica accepts only the
+    /// batches that the new-view has chosen (NC-7).
     chosen_up_to: Seq,
 }
 
@@ -39,12 +39,12 @@ impl Active {
 /// The state of a view change.
 #[derive(Default)]
 struct Changing {
-    /// Votes of the awaited view that have overtaken its new-view; at most one prepare and one
-    /// commit of each member for each number of the window.
+    /// Votes for the awaited view that arrived before its new-view. There is at most one prepare
+    /// and one commit from each member for each number of the window.
     early_votes: BTreeMap<(VoteId, ReplicaId), EarlyVote>,
 }
 
-/// A vote of the view that this replica has asked for.
+/// A vote that arrived while this replica was still waiting for the new-view of its view.
 pub(crate) enum EarlyVote {
     Prepare(Verified<Signed<Prepare>>),
     Commit(Verified<Signed<Commit>>),
@@ -53,7 +53,7 @@ pub(crate) enum EarlyVote {
 /// The new-view by which this replica entered its view.
 pub type EnteredView = Verified<Signed<NewView>>;
 
-/// The current view, and the messages about it and later ones.
+/// The current view with its proposals and votes, and the view-changes for later views.
 pub struct Views {
     id: ReplicaId,
     committee: Committee,
@@ -64,7 +64,7 @@ pub struct Views {
     status: ViewStatus,
     /// The new-view of the view entered last; none for view 0.
     entered: Option<Arc<EnteredView>>,
-    /// The view-change for the highest view of each replica, this one included.
+    /// For each replica, including this one, its view-change for the highest view.
     view_changes: BTreeMap<ReplicaId, Verified<Signed<ViewChange>>>,
 }
 
@@ -218,7 +218,8 @@ impl Views {
     /// Enters the view of a new-view. Its proposals are not accepted yet.
     pub(crate) fn enter(&mut self, entered: Arc<EnteredView>, stable: Seq) {
         let view = entered.body.view;
-        // A faulty primary can sign two different new-views. We must vote by only one of them.
+        // A faulty primary can sign two different new-views for one view. We must follow only one
+        // of them, or we could vote for two batches at the same number.
         assert!(!self.has_reached(view), "each view is entered once, and in order");
         let chosen_up_to = self.chosen_by(&entered);
         let next_seq = chosen_up_to.max(stable).next();
@@ -228,8 +229,8 @@ impl Views {
         self.view_changes.retain(|_, view_change| view_change.body.view > view);
     }
 
-    /// Returns the last number that a new-view has settled: that of its last chosen batch, or else
-    /// its checkpoint.
+    /// Returns the last number that a new-view covers: the number of its last chosen batch, or of
+    /// its checkpoint if it has chosen none.
     pub fn chosen_by(&self, new_view: &EnteredView) -> Seq {
         if let Some(last) = new_view.body.pre_prepares.last() {
             return last.body.seq;
@@ -237,13 +238,13 @@ impl Views {
         new_view.stable().map_or(self.start, |certificate| certificate.seq())
     }
 
-    /// Whether the primary of the current view may propose any batch for a number. It may only
-    /// above all numbers that its new-view has settled, and nowhere during a view change.
+    /// Whether the primary is free to propose a batch of its own choice for a number. That is so
+    /// only above the numbers that its new-view covers, and never during a view change.
     pub fn is_free(&self, seq: Seq) -> bool {
         self.chosen_up_to().is_some_and(|last| seq > last)
     }
 
-    /// Returns the last number that the new-view has settled; none during a view change.
+    /// Returns the last number that the current new-view covers; none during a view change.
     pub(crate) fn chosen_up_to(&self) -> Option<Seq> {
         self.active().map(|active| active.chosen_up_to)
     }
@@ -265,8 +266,8 @@ impl Views {
 
     /// Whether a batch that was prepared in some view is now known not to have been decided there.
     ///
-    /// A new-view chooses every number that was decided in an earlier view. So if the latest one
-    /// ends below this number, nothing was decided for it.
+    /// A new-view covers every number that was decided in an earlier view. So if the latest
+    /// new-view ends below this number, no earlier view has decided a batch for it.
     pub fn is_ruled_out(&self, prepared_in: View, seq: Seq) -> bool {
         self.entered()
             .is_some_and(|entered| prepared_in < entered.body.view && seq > self.chosen_by(entered))
@@ -297,7 +298,7 @@ impl Views {
         self.view_changes.insert(view_change.body.by, view_change);
     }
 
-    /// Returns the view-change for the highest view of a replica.
+    /// Returns the view-change for the highest view that a replica has asked for.
     pub(crate) fn view_change_of(
         &self,
         replica: ReplicaId,
@@ -326,8 +327,8 @@ impl Views {
         view == self.current && !self.is_active()
     }
 
-    /// Keeps a vote until the new-view arrives. Otherwise it would be missed until it is repeated,
-    /// and writes would pause for that long.
+    /// Keeps a vote until the new-view arrives. If we dropped the vote, we would have to wait until
+    /// its author sends it again, and writes would pause for that long.
     pub(crate) fn keep_early_vote(&mut self, vote: EarlyVote) {
         let key = match &vote {
             EarlyVote::Prepare(vote) => (vote.body.id(), vote.body.by),

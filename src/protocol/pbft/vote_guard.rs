@@ -4,9 +4,9 @@
 //! voting key and remembers what it has signed, so a bug elsewhere stops this replica before it can
 //! fork the cluster.
 //!
-//! A vote that follows from what others have sent may be forbidden, so its caller asks
-//! [`VoteGuard::allows`] first. A failed assertion in here is a bug of this replica; no received
-//! message can cause it.
+//! Messages from peers can lead this replica towards a vote that it must not cast. In such places,
+//! the caller asks [`VoteGuard::allows`] before it signs. A failed assertion in this file is
+//! therefore a bug of this replica, and no received message can cause it.
 
 use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::types::{Digest, Seq, View};
@@ -24,7 +24,8 @@ pub(crate) struct VoteGuard {
     /// The highest view asked for or entered. No pre-prepare, prepare or commit of a lower view is
     /// signed (VC-4).
     min_view: View,
-    /// None until a start has replayed the log, and in an epoch that began since.
+    /// The range in which a crash may have removed votes from the log. It is set once a restart has
+    /// replayed the log, and stays `None` in an epoch that began without a restart.
     unlogged: Option<UnloggedVotes>,
 }
 
@@ -55,12 +56,13 @@ impl VoteGuard {
             return false;
         }
 
-        // To sign the same vote again says nothing new.
+        // If we have cast this vote before, we may repeat it, but only for the same digest.
         if let Some(signed) = self.signed_digest(vote) {
             return signed == body.digest();
         }
 
-        // Only these two kinds are ever sent before their records are on disk.
+        // Only pre-prepares and prepares are sent before their records are on disk. If a crash may
+        // have erased such a vote from the log, a new one could contradict it, so we abstain.
         let is_reservable = matches!(vote.kind, VoteKind::PrePrepare | VoteKind::Prepare);
         !(is_reservable && self.must_abstain(vote.view, vote.seq))
     }
@@ -93,7 +95,8 @@ impl VoteGuard {
         self.signed_digest(prepare).is_some_and(|signed| signed != proposal.digest)
     }
 
-    /// Signs a vote. The caller must log it, or what it follows from, before it is sent.
+    /// Signs a vote. Before the vote is sent, the caller must log either the vote itself or, for a
+    /// commit, the prepared certificate behind it.
     pub(crate) fn sign<T: Vote>(&mut self, body: T) -> Verified<Signed<T>> {
         assert!(self.allows(&body), "would sign two conflicting bodies for {:?}", body.id());
         self.remember(&body);
@@ -115,7 +118,8 @@ impl VoteGuard {
 
     /// Remembers a vote from the log.
     pub(crate) fn remember_logged(&mut self, body: &impl Vote) {
-        // A known vote may be signed again, even in the range where we must abstain.
+        // `allows` lets us repeat any remembered vote, even in the range where we must abstain.
+        // Adding a vote after that range is set would therefore bypass it.
         assert!(self.unlogged.is_none(), "only the replay of the log adds votes");
         self.remember(body);
     }
@@ -148,9 +152,10 @@ impl VoteGuard {
 
     /// Forgets the votes of all views that this replica has left.
     ///
-    /// It signs nothing more there. This limits the remembered votes to a few for each number of
-    /// the window, even if many views pass without a stable checkpoint. Do not call this before the
-    /// start has compared the votes with those that peers hold (ST-5).
+    /// The replica signs nothing more in those views. Forgetting them limits the remembered votes
+    /// to a few for each number of the window, even if many views pass without a stable checkpoint.
+    /// Do not call this while the replica is starting, because it still needs its old votes to
+    /// compare them with the copies that peers hold (ST-5).
     pub(crate) fn forget_left_views(&mut self) {
         let min_view = self.min_view;
         self.signed.retain(|vote, _| match vote.kind {

@@ -27,13 +27,15 @@ pub(crate) struct VoteReservation {
     /// How many numbers to reserve at once.
     ahead: u64,
     view: View,
-    /// The last number on which this replica has voted, or may have before it started.
+    /// The highest number on which this replica has voted. After a restart, we assume that it has
+    /// used the whole reservation.
     used: Seq,
-    /// The last reserved number, as far as the disk has the record.
+    /// The end of the latest reservation that is known to be on disk.
     durable: Seq,
-    /// The last reserved number. Its record may not be on disk yet.
+    /// The end of the latest reservation, whose record may not be on disk yet.
     recorded: Seq,
-    /// The view at the start of this replica, and the last number reserved in it.
+    /// The view in which this replica restarted, and the last number that was reserved in that view
+    /// at the time.
     at_start: (View, Seq),
 }
 
@@ -55,7 +57,8 @@ impl VoteReservation {
         }
         self.used = self.used.max(seq);
 
-        // We extend it early, so that the new record is on disk before a vote needs it.
+        // We extend the reservation early, so that the new record is on disk before a vote needs
+        // it.
         let up_to = seq.plus(ahead).min(window_end);
         let is_half_used = seq.plus(ahead / 2) > self.recorded;
         if ahead == 0 || !is_half_used || up_to <= self.recorded {
@@ -84,7 +87,8 @@ impl VoteReservation {
 
     /// Releases the unused part of the reservation before a clean shutdown. Returns its record.
     ///
-    /// All votes are in the log then, so the next start may vote on all other numbers.
+    /// After a clean shutdown, all votes are in the log, so the restarted replica need not abstain
+    /// from the numbers that it never used.
     fn release(&mut self, view: View) -> Option<Record> {
         if self.view != view || self.used >= self.recorded {
             return None;
@@ -109,9 +113,11 @@ impl VoteReservation {
         up_to
     }
 
-    /// Whether a sound log may lack a pre-prepare or prepare that this replica has sent.
+    /// Whether even an intact log may lack a pre-prepare or prepare that this replica sent before
+    /// it restarted.
     ///
-    /// Always true for views that this replica had left: the log no longer has their reservations.
+    /// This is always true for views that the replica had left by then, because the log no longer
+    /// tells what was reserved in them.
     pub(crate) fn may_be_unlogged(&self, view: View, seq: Seq) -> bool {
         let (view_at_start, up_to) = self.at_start;
         view < view_at_start || (view == view_at_start && seq <= up_to)
@@ -120,7 +126,8 @@ impl VoteReservation {
 
 /// # Vote reservations
 impl Agreement {
-    /// Sends a pre-prepare or prepare, after its sync unless its number is reserved.
+    /// Sends a pre-prepare or prepare. The vote leaves immediately if a reservation on disk covers
+    /// its number, and otherwise waits until its record is synced.
     pub(crate) fn send_vote(&mut self, seq: Seq, vote: ReservableVote) {
         let view = self.view();
         if let Some(up_to) = self.vote_reservation.extend(view, seq, self.window_end()) {
@@ -157,8 +164,9 @@ impl Agreement {
         let view = self.view();
         let up_to = self.vote_reservation.start_in(view);
         let above = match self.views.chosen_up_to() {
-            // Up to here, the logged new-view allows only one batch for each number. So a new vote
-            // equals any unlogged one. In view 0, this is the start of the epoch.
+            // Up to its last chosen number, the logged new-view allows only one batch for each
+            // number. A new vote there cannot differ from a lost one, so we need not abstain. View
+            // 0 has no new-view, so there this number is the start of the epoch.
             Some(last_chosen) => last_chosen,
             // We have only asked for this view, and cast no vote in it. The range is empty.
             None => up_to,

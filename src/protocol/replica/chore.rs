@@ -1,7 +1,9 @@
-//! Work on whole states or on their copies, which would make the replica pause.
+//! Background work on entire states, such as hashing or freeing them, which would stall the replica
+//! if it ran on the main thread.
 //!
-//! All replicas reach a checkpoint at the same moment, so no quorum would hide such a pause from
-//! the clients. A chore has snapshots of all that it needs, and any thread can do it.
+//! All replicas reach a checkpoint at the same moment, so they would all stall together, and
+//! clients would notice. A chore owns snapshots of everything that it needs, so any thread can run
+//! it.
 
 use crate::Input;
 use quorate_core::types::Seq;
@@ -11,7 +13,7 @@ use quorate_state::Tree;
 pub struct Chore(Box<dyn FnOnce() -> Option<Input> + Send>);
 
 impl Chore {
-    /// Does the work. Returns the input that tells the replica, if it waits for one.
+    /// Does the work. If the replica waits for a result, returns the input that reports it.
     pub fn run(self) -> Option<Input> {
         (self.0)()
     }
@@ -20,8 +22,9 @@ impl Chore {
         Chore(Box::new(move || Some(work())))
     }
 
-    /// Computes the digests of a state. They stay in its nodes, which the replica's copy shares. So
-    /// the result carries no digest, and cannot be mistaken for that of another state.
+    /// Computes the digests of a state. They are cached in the tree's nodes, which the replica's
+    /// own copy shares. The result therefore carries no digest, which could be mistaken for the
+    /// digest of another state with the same number.
     pub(crate) fn hash(seq: Seq, tree: Tree) -> Chore {
         Chore::with_result(move || {
             tree.digest();
@@ -34,7 +37,8 @@ impl Chore {
         Chore::with_result(move || Input::Measured(seq, old.bytes_changed_in(&later)))
     }
 
-    /// Frees memory. An old state may be the last owner of millions of overwritten entries.
+    /// Drops a value in the background. This can take long, because an old state may be the last
+    /// owner of millions of entries that have since been overwritten.
     pub(crate) fn free(garbage: impl Send + 'static) -> Chore {
         Chore(Box::new(move || {
             drop(garbage);

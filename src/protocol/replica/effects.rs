@@ -57,30 +57,31 @@ pub enum Input {
         from: ClientProcess,
         message: VerifiedClientMessage,
     },
-    /// The state with this sequence number and digest is on disk. The digest tells it from a
-    /// wrong state with the same number that a state transfer has replaced.
+    /// The state with this sequence number and digest is on disk. The digest is needed because a
+    /// state transfer may have replaced a wrong state by a correct one with the same number.
     Saved(Seq, Digest),
-    /// An attempt to save the waiting states has found the disk full. There will be another (SY-4).
+    /// The disk was too full to save the queued states. The host will try again (SY-4).
     NoRoom,
-    /// The log is damaged, and can do without its batches up to this stable checkpoint only when a
-    /// saved state replaces them (ST-13).
+    /// The log is damaged at or below this stable checkpoint. The replica must save a state that
+    /// covers the checkpoint, so that a restart no longer needs the damaged batches (ST-13).
     LogDamaged(Seq),
-    /// A value of the state does not have the digest that was stored with it (ST-14). The states
-    /// that waited for the disk are dropped.
+    /// A value in the state does not match the digest that was stored with it (ST-14). The states
+    /// that were queued for saving have been dropped.
     WrongValue,
     /// A [`Chore`] has hashed the state at this checkpoint, so its digest is cheap to get now.
     Hashed(Seq),
-    /// A [`Chore`] has found that the old state at this checkpoint takes so many bytes of memory
-    /// which later states do not share (SY-3).
+    /// A [`Chore`] has measured the old state at this checkpoint, which we keep for somebody who
+    /// downloads it. Holds the bytes of memory that it does not share with later states (SY-3).
     Measured(Seq, u64),
     /// A [`Chore`] has executed a batch that is not decided yet on a copy of the state (TE-1).
     Shadowed(Box<ShadowOutcome>),
-    /// A vote reservation is on disk: in this view, votes up to this number need no sync of
-    /// their own (OP-3).
+    /// A vote reservation is on disk. In this view, prepares and pre-prepares up to this number may
+    /// now be sent without waiting for a sync of the log (OP-3).
     Reserved(View, Seq),
     /// The connection from a peer has closed (VC-21).
     Disconnected(ReplicaId),
-    /// A part of a large message has arrived from a peer (TR-3).
+    /// A part of a large message has arrived from a peer, which shows that the peer is alive
+    /// although the message is not complete yet (TR-3).
     Sending(ReplicaId),
     /// The process will stop soon. From now on, the replica resigns whenever it is the primary
     /// (VC-21).
@@ -95,15 +96,16 @@ pub enum Input {
 
 /// An entry of the log.
 ///
-/// Up to three records have the same batch. Clones of a batch share their memory, and the storage
-/// writes it only once.
+/// The same batch can appear in up to three records. That is cheap, because clones of a batch share
+/// their memory, and the storage writes the batch only once.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Record {
     /// This replica sent a pre-prepare. The batch is absent if a new-view chose it.
     PrePrepare(Signed<PrePrepare>, Option<Batch>),
     /// This replica sent a prepare.
     Prepare(Signed<Prepare>),
-    /// The prepared certificate behind a commit of this replica. The null batch has no body.
+    /// The prepared certificate for which this replica sent a commit, with its batch. The batch is
+    /// absent if it is the null batch, which a new-view uses to fill a gap.
     Prepared(PreparedCertificate, Option<Batch>),
     /// This replica executed a batch. Only a later checkpoint vote relies on this record, so no
     /// output waits for it (ST-7).
@@ -118,12 +120,16 @@ pub enum Record {
     NewView(Signed<NewView>),
     /// Proof that a replica signed two conflicting messages (EV-1).
     Evidence(Evidence),
-    /// The epoch to which the log belongs, and the digest of the state with which that began. It
-    /// covers the members and all earlier epochs (ST-12).
+    /// The epoch to which the log belongs, and the digest of that epoch's first state. The digest
+    /// covers the members and all earlier epochs, so lost epoch proofs can be fetched again and
+    /// checked against it (ST-12).
     Epoch(Epoch, Digest),
-    /// Reserves the numbers up to this one for votes in this view (OP-3).
+    /// A vote reservation: a promise that, after a crash, this replica will send no new prepare or
+    /// pre-prepare in this view up to this number. Those votes then need no sync (OP-3).
     Reserved(View, Seq),
-    /// This replica complained for this view. Peers may have left their views because of it (ST-3).
+    /// This replica sent a complaint, which says that it wants to move to this view. It must stand
+    /// by the complaint after a restart, because peers may have left their view on account of it
+    /// (ST-3).
     Complaint(View),
 }
 
@@ -133,7 +139,8 @@ impl Record {
         Record::beginning_of(log).0
     }
 
-    /// Returns the same, with the digest of the epoch's first state. That of epoch 0 is zero.
+    /// Returns the epoch of a log with these records, and the digest of that epoch's first state.
+    /// For epoch 0, the digest is zero.
     pub(crate) fn beginning_of(log: &[Record]) -> (Epoch, Digest) {
         let epoch = log.iter().rev().find_map(|record| match record {
             Record::Epoch(epoch, first_state) => Some((*epoch, *first_state)),
@@ -142,8 +149,9 @@ impl Record {
         epoch.unwrap_or_default()
     }
 
-    /// Returns the sequence number of a record that a later checkpoint makes obsolete. None for
-    /// records that each compaction writes again.
+    /// Returns the sequence number that a record is about. Such a record is obsolete once a stable
+    /// checkpoint covers that number. Returns `None` for the other records, which each compaction
+    /// copies into the new log.
     pub fn seq(&self) -> Option<Seq> {
         match self {
             Record::PrePrepare(proposal, _) => Some(proposal.body.seq),
@@ -166,8 +174,9 @@ impl Record {
         !matches!(self, Record::Decided(..))
     }
 
-    /// Whether the record needs no sync while nothing is sent. A reservation can stand in for these
-    /// votes (OP-3). Without one, the vote's message causes the sync.
+    /// Whether the sync of this record can be put off for as long as no output waits for it.
+    /// Pre-prepares and prepares qualify because a reservation on disk may cover them (OP-3). If
+    /// none does, the vote's message is an output that forces the sync.
     fn can_sync_later(&self) -> bool {
         matches!(self, Record::PrePrepare(..) | Record::Prepare(_) | Record::Decided(..))
     }
@@ -185,30 +194,34 @@ pub struct Save {
     pub digest: Digest,
     /// The state. It shares its nodes with the replica's own copy.
     pub tree: Tree,
-    /// Whether a state transfer has brought it, or it replaces such a state. A quorum has certified
-    /// it, and the replica has dropped its other unsaved states. So the states that still wait for
-    /// the disk need not be written (SY-4).
+    /// Whether this state came from a state transfer, or replaces one that did. A quorum has
+    /// certified it, and the replica has dropped its other unsaved states, so the host need not
+    /// write the states that are still queued (SY-4).
     pub is_fetched: bool,
-    /// Whether the log has its certificate, so that the same write deletes the earlier states
-    /// (CP-8). As a write of its own, that would delay the last state of an epoch.
+    /// Whether the log has the checkpoint certificate of this state. If so, the write that saves it
+    /// also deletes the earlier states (CP-8). Deleting them in a separate write would delay the
+    /// save of an epoch's last state, for which clients wait.
     pub is_stable: bool,
 }
 
-/// Says which of the older records and states a start no longer needs (CP-2, CP-8).
+/// Says which of the older records and states are no longer needed for a restart (CP-2, CP-8).
 ///
-/// It takes effect once `head` is on disk. The records of the same effects follow `head`, and are
-/// all needed. What a start does not need may still serve as the archive (LG-2).
+/// The compaction takes effect once `head` is on disk. The records in the same effects are written
+/// after `head`, and are all still needed. Obsolete records may be kept as the archive, from which
+/// clients download past batches (LG-2).
 #[derive(Clone, Debug)]
 pub struct Compaction {
     /// The stable checkpoint. Votes up to it are obsolete, and so are all records without a number.
     pub below: Seq,
-    /// A saved state with a certificate. Decided batches up to it are obsolete, and so are earlier
-    /// states. After a restart, it may be lower than in an earlier compaction, which still holds.
+    /// The number of a saved state that has a checkpoint certificate. Decided batches up to it are
+    /// obsolete, and so are earlier states. After a restart, this number may be lower than in an
+    /// earlier compaction, in which case the higher number remains valid.
     pub saved: Seq,
-    /// Whether the records begin an epoch. Then a start must get no older record, whatever its
-    /// number.
+    /// Whether this compaction begins a new epoch. If so, the storage must not return any older
+    /// record at a restart, whatever its sequence number.
     pub begins_epoch: bool,
-    /// The first records of the new log: all that are still needed, and not above `below`.
+    /// The first records of the new log: copies of the records that are still needed although they
+    /// have no sequence number above `below`, such as the current epoch and view.
     pub head: Vec<Record>,
 }
 
@@ -217,23 +230,28 @@ pub struct Compaction {
 pub enum Notice {
     /// A message was rejected for this reason.
     Rejected(Option<ReplicaId>, Reject),
-    /// A client's query took this much more work in this step than a plain read (LI-2).
+    /// A client's query cost this much more work than a plain read while this input was handled.
+    /// The excess is charged to the client's CPU budget (LI-2).
     Worked(ClientId, Span),
     /// A batch was decided in this view.
     Decided(Seq, Digest, View),
-    /// A batch has reached its cap of work, and skips its requests from this one on (NC-9).
+    /// Executing this batch has used up the work allowed for one batch, so this request and all
+    /// later ones in the batch were skipped, and must be ordered again (NC-9).
     Skipped(Seq, ItemKey),
     /// A batch was executed.
     Executed(Seq, Digest),
     /// A batch set the agreed time back by this much (TM-6).
     TimeSetBack(Span),
-    /// A command made a change, in a batch that this replica executed or skipped (GV-7).
+    /// An administrative command made a change, in a batch that this replica has executed, or has
+    /// skipped by a state transfer (GV-7).
     Changed(Box<quorate_message::ChangeRecord>),
-    /// A state transfer skipped this many changes that the state no longer describes.
+    /// A state transfer skipped this many administrative changes that cannot be reported, because
+    /// the state keeps a record of only the most recent ones.
     MissedChanges(u64),
     /// A checkpoint became stable at this replica.
     Stable(Seq, Digest),
-    /// This replica wants another view, and keeps voting.
+    /// This replica has sent a complaint: it wants another view, but keeps voting in the current
+    /// one until a quorum wants that, too.
     Complains {
         /// The view that it is in, or has asked for.
         left: View,
@@ -264,8 +282,8 @@ pub enum Notice {
         /// The digest of this replica.
         own: Digest,
     },
-    /// A value did not match its stored digest, while this checkpoint was stable. That is a
-    /// divergence, too (ST-14).
+    /// A value in this replica's state did not match its stored digest, so the replica has diverged
+    /// and must fetch the state (ST-14). Holds the stable checkpoint at that time.
     WrongValue(Seq),
     /// A state transfer to this checkpoint began.
     TransferBegan(Seq),
@@ -281,25 +299,28 @@ pub enum Notice {
     RolledBack,
     /// This replica began an epoch, which follows this checkpoint.
     BeganEpoch(Epoch, Seq),
-    /// This replica lacks the listed voting key, usually because it lost its disk. It waits for the
-    /// next epoch (EP-5).
+    /// This replica lacks the voting key that the epoch lists for it, usually because it lost its
+    /// disk. It cannot vote until the next epoch (EP-5).
     AwaitsNextEpoch,
-    /// A start answer arrived. Holds the numbers of answers received and needed (ST-4).
+    /// A peer has answered the query that this replica sends before it begins to vote. Holds the
+    /// number of answers so far, and the number needed (ST-4).
     StartAnswers(usize, usize),
 }
 
 /// The reason for which a replica complains.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ViewChangeReason {
-    /// Something waited, and the primary has sent nothing for the view-change timeout (VC-1).
+    /// This replica was waiting for progress, and the primary has sent nothing for a whole
+    /// view-change timeout (VC-1).
     Silence,
     /// A request, query, proposal or new-view has waited for four timeouts (VC-2).
     Deadline,
-    /// The primary's term is over (VC-20).
+    /// The primary has used up its term, the time after which every primary is replaced (VC-20).
     EndOfTerm,
     /// `W` other replicas have complained (VC-6).
     Joined,
-    /// This replica is the primary, and a restart forbids it to propose the next number (OP-5).
+    /// This replica is the primary, but may not propose the next number, because it may have
+    /// proposed another batch for that number before it crashed (OP-5).
     CannotPropose,
     /// This replica is the primary, and its process is about to stop (VC-21).
     Stopping,
@@ -376,8 +397,9 @@ impl Unsynced {
         self.outputs
     }
 
-    /// Releases the outputs of effects that need no sync: they have only notices and reserved
-    /// votes. The outputs of all earlier effects must have been released.
+    /// Releases the outputs without a sync if none is needed, which means that the effects contain
+    /// only notices and messages that need not wait, such as votes covered by a reservation. The
+    /// caller must already have released the outputs of all earlier effects.
     pub fn try_release(&mut self) -> Option<Outputs> {
         (!self.needs_sync).then(|| std::mem::take(&mut self.outputs))
     }
@@ -405,14 +427,14 @@ pub struct Parts {
 }
 
 impl Effects {
-    /// No effects yet. Messages are for replicas in this epoch.
+    /// Returns empty effects, whose messages to peers will be tagged with this epoch.
     pub(super) fn in_epoch(epoch: Epoch) -> Effects {
         Effects { epoch, ..Effects::default() }
     }
 
-    /// Begins an epoch without any votes. The records so far belong to the epoch before. This
-    /// replica never signs for that epoch again, so they are not needed even if their votes were
-    /// sent.
+    /// Begins a new epoch, and discards the records collected so far, which belong to the previous
+    /// one. This replica never signs anything for that epoch again, so it cannot contradict those
+    /// votes even if they have been sent.
     pub(super) fn begin_epoch(&mut self, epoch: Epoch, compaction: Compaction) {
         self.drop_records();
         self.parts.compaction = Some(compaction);
@@ -420,7 +442,8 @@ impl Effects {
     }
 
     /// Drops the records of an epoch that has ended. They may include the certificate of a state
-    /// that is about to be saved, which then must not replace the earlier ones (CP-8).
+    /// that is about to be saved. Without its certificate in the log, that state must not cause the
+    /// earlier states to be deleted (CP-8).
     fn drop_records(&mut self) {
         self.parts.records.clear();
         for save in &mut self.outputs().saves {
@@ -435,9 +458,9 @@ impl Effects {
 
     /// Adds the effects of a later input.
     ///
-    /// A start reads the log in this order: the head of the latest compaction, the older records
-    /// with numbers above its checkpoint, and then all records of its step. Of the older records
-    /// without a number, only those in the head survive.
+    /// A restart reads the log in this order: the head of the latest compaction, then the older
+    /// records with numbers above its checkpoint, and then all records that were written with it.
+    /// An older record without a sequence number survives only if the head has a copy of it.
     pub fn merge(&mut self, later: Effects) {
         self.epoch = later.epoch;
         self.parts.epoch_proofs.extend(later.parts.epoch_proofs);
@@ -451,7 +474,8 @@ impl Effects {
                 self.parts.records.extend(later.parts.records);
                 self.compact(compaction);
             }
-            // Our head, if there is one, was made before these records. `record` adds them to it.
+            // If we already have a compaction, its head was made before these records. So `record`
+            // must add those without a sequence number to that head.
             None => later.parts.records.into_iter().for_each(|record| self.record(record)),
         }
         self.parts.immediate.extend(later.parts.immediate);
@@ -471,8 +495,8 @@ impl Effects {
         self.answer_bytes
     }
 
-    /// Computes the deferred answers, so that [`Effects::messages`] shows them. They still leave as
-    /// answers.
+    /// Computes the deferred answers now, so that [`Effects::messages`] shows them to a test. They
+    /// remain in the list of answers, and are sent from there.
     #[cfg(feature = "testing")]
     pub fn preview_answers(&mut self) {
         let answers = &mut self.outputs().answers;
@@ -507,8 +531,8 @@ impl Effects {
         &self.parts.after_sync.outputs.notices
     }
 
-    /// Counts the messages to peers, reads of the log, states and notices, none of which
-    /// may get lost.
+    /// Counts the outputs that the host must not drop: messages to peers, reads of the archive,
+    /// states to save, and notices.
     #[cfg(feature = "testing")]
     pub fn count_outputs(&self) -> usize {
         let Outputs { messages, archive_reads, saves, notices, .. } =
@@ -534,8 +558,9 @@ impl Effects {
             .chain(answers.iter().flat_map(|answers| &answers.made))
     }
 
-    /// Appends a record to the log. If a compaction replaces the log, a record without a number
-    /// must also be in the head of the new one.
+    /// Appends a record to the log. If these effects also compact the log, a record without a
+    /// sequence number is copied into the compaction's head, because the head must have all such
+    /// records that are still needed.
     pub(super) fn record(&mut self, record: Record) {
         if let Some(compaction) = &mut self.parts.compaction
             && record.seq().is_none()
@@ -545,8 +570,9 @@ impl Effects {
         self.parts.records.push(record);
     }
 
-    /// Sends a message after the sync of all records so far. Queries and the requests of clients do
-    /// not wait: in them, this replica signs and claims nothing.
+    /// Sends a message once all records so far are on disk. Fetches, start queries and forwarded
+    /// client requests leave immediately, because they contain no vote or claim of this replica
+    /// that a crash could make it forget.
     pub(super) fn send(&mut self, to: To, message: PeerMessage) {
         let epoch = self.epoch;
         let queue = match message {
@@ -558,7 +584,8 @@ impl Effects {
         queue.push(Outgoing::Peer(to, epoch, Box::new(message)));
     }
 
-    /// Sends a vote immediately, because a reservation of its number is on disk (OP-3).
+    /// Sends a vote without waiting for the sync. That is safe because a reservation on disk keeps
+    /// this replica from casting a different vote for the number after a crash (OP-3).
     pub(super) fn send_reserved(&mut self, to: To, vote: ReservableVote, batch: Option<Batch>) {
         let message = match vote {
             ReservableVote::PrePrepare(proposal) => {
@@ -623,8 +650,8 @@ impl Effects {
         self.outputs().saves.push(save);
     }
 
-    /// Replaces an earlier compaction of the same step. If that began an epoch, the old records
-    /// must still go.
+    /// Sets the compaction, replacing any earlier one in these effects. If the earlier one began an
+    /// epoch, the new one inherits that flag, so that the old epoch's records are still discarded.
     pub(super) fn compact(&mut self, mut compaction: Compaction) {
         compaction.begins_epoch |=
             self.parts.compaction.as_ref().is_some_and(|before| before.begins_epoch);

@@ -52,8 +52,9 @@ impl Replica {
             Input::HandOver => self.watchdog.on_stopping(),
             Input::Stops => {
                 self.agreement.stop();
-                // The next start is then fast. It may also be that of a new release, which should
-                // not have to execute old batches exactly as this one did.
+                // Saving the state now makes the next start fast, because there is little to
+                // replay. The next start may also run a new release, which should not have to
+                // execute old batches exactly as this release did.
                 self.save_stable_state(0);
             }
             Input::Tick => self.on_tick(),
@@ -83,12 +84,15 @@ impl Replica {
             };
         }
 
-        // Replicas that have left or are about to join connect, too. They may catch up, but have no
-        // say in agreement.
+        // Former and future members also connect to us. They may send what they need to catch up,
+        // but only current members take part in agreement.
         let is_allowed = match message {
-            // The sender or this replica may be in an earlier epoch. Epoch proofs prove themselves.
+            // We accept these from anybody, because the sender or this replica may be in an earlier
+            // epoch with other members. Epoch proofs are signed by a quorum, so their sender does
+            // not matter.
             VerifiedPeerMessage::Status(_) | VerifiedPeerMessage::EpochProofs(_) => true,
-            // A replica that has left stops when it has this certificate.
+            // A former member may fetch our stable checkpoint's certificate, because it needs that
+            // to know that it can shut down.
             VerifiedPeerMessage::Fetch(Fetch::Stable(_)) => true,
             VerifiedPeerMessage::Fetch(_)
             | VerifiedPeerMessage::NextKey(_)
@@ -154,7 +158,8 @@ impl Replica {
             VerifiedPeerMessage::StartAnswer(answer) => self.on_start_answer(from, *answer),
             VerifiedPeerMessage::Evidence(evidence) => self.on_evidence(&evidence),
             VerifiedPeerMessage::EpochProofs(epoch_proofs) => self.on_epoch_proofs(epoch_proofs),
-            // The verifier was that of an earlier epoch. The sender repeats the message.
+            // The message was checked while we were still in an earlier epoch, so its content could
+            // not be verified. The sender will repeat it.
             VerifiedPeerMessage::OtherEpoch => Err(Reject::OtherEpoch),
         }
     }
@@ -171,14 +176,15 @@ impl Replica {
         let by = vote.body.by();
         let view = vote.body.id().view;
 
-        // Even a vote that we reject may show its author, after a restart, that its disk has lost
-        // data (ST-5).
+        // We remember each peer's latest votes, even those that we reject. When the peer restarts,
+        // we show them to it, so that it can notice if its disk has lost them (ST-5).
         if by != self.id {
             self.sync.peers.store_latest(&vote);
         }
         let result = handler(&mut self.agreement, vote);
 
-        // One vote does not prove a higher view, but its author should have the new-view (VC-13).
+        // A single vote for a higher view does not prove that the view has begun. Its author should
+        // have the new-view that does, so we ask for that (VC-13).
         if matches!(result, Err(Reject::FutureView))
             && self.sync.peers.try_fetch_view(self.now.instant, self.settings.fetch_timeout)
         {
@@ -196,8 +202,9 @@ impl Replica {
         let result = self.pass_vote(vote, Agreement::on_checkpoint);
         self.due.checkpoint_votes |= result.is_ok();
 
-        // A peer that still repeats its vote for the start of the epoch lacks the certificate. Its
-        // status cannot tell us that.
+        // A peer that keeps repeating its vote for the checkpoint at which the epoch began must
+        // lack that checkpoint's certificate, so we send it. The peer's status would not reveal
+        // this, because that checkpoint counts as stable even without a certificate.
         let is_for_start = seq == self.epoch.start() && seq == self.stable();
         if result == Err(Reject::BelowWindow) && from == by && is_for_start {
             send_stable(by, observe!(self), &mut self.out);
@@ -206,22 +213,25 @@ impl Replica {
     }
 
     fn on_status(&mut self, from: ReplicaId, status: StatusMessage) {
-        // A status from before the view change would ask for votes that are no longer needed.
+        // In a new view, we skip our votes on batches that we had already decided, until a member's
+        // status shows that it needs them. We ignore statuses of other views here, because an
+        // outdated one would make us cast votes that are no longer needed.
         if status.view == self.view() && self.epoch.committee().has(from) {
             self.agreement.on_peer_progress(status.executed);
         }
         self.sync.on_status(from, status, &self.watchdog, observe!(self), &mut self.out);
         if from == self.agreement.views().primary() {
-            // We repeat only offers that are lost. One that we sent after `taken` may still be on
-            // its way. One that we sent after `caught_up_at` may have led to a batch that we have
-            // not executed yet.
+            // We offer waiting requests to the primary again only if the earlier offer was lost. An
+            // offer sent after `taken` may still be on its way. An offer sent after `caught_up_at`
+            // may have led to a batch that we have not executed yet, because we are behind.
             let taken = self.sync.deliveries.taken(from);
             let caught_up_at = self.watchdog.caught_up_at(&self.sync.peers, observe!(self));
             self.mempool.repeat_offers(taken.min(caught_up_at), observe!(self));
         }
     }
 
-    /// Handles a decision that this replica has fetched.
+    /// Handles a commit certificate that this replica has fetched, and its batch if that came
+    /// along.
     fn on_commit_certificate(
         &mut self,
         from: ReplicaId,
@@ -244,8 +254,9 @@ impl Replica {
 
     /// Handles a checkpoint certificate from a peer.
     ///
-    /// If it answers a fetch of decided batches, the peer has deleted them. Then this replica
-    /// begins a state transfer (SY-1), unless it can execute the next batch anyway.
+    /// If the peer sent it in response to our fetch of decided batches, the peer has deleted those
+    /// batches. This replica then begins a state transfer (SY-1), unless it can execute the next
+    /// batch anyway.
     fn on_stable(
         &mut self,
         from: ReplicaId,
@@ -299,7 +310,8 @@ impl Replica {
     }
 
     pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), Reject> {
-        // The query must wait, perhaps for messages that were lost.
+        // The query has to wait until we have executed up to the read barrier. If lost messages
+        // hold that up, an early status makes the peers retransmit them.
         if self.read_barrier() > Some(self.executed()) {
             self.hasten_status();
         }

@@ -147,21 +147,23 @@ pub struct Replica {
     out: Effects,
 }
 
-/// The steps that the current input may have made possible. They are too costly to try each time.
+/// Flags for the follow-up steps that the current input may have made possible. Trying every step
+/// after every input would be too costly, so `settle` only tries those that are flagged here.
 #[derive(Clone, Copy, Default)]
 struct Due {
-    /// Ending the start, and beginning to vote.
+    /// Checking whether the replica has finished starting up, and may begin to vote.
     voting: bool,
-    /// Signing the checkpoints that have waited for a peer's vote (CP-9).
+    /// Signing the checkpoints that we have held back until enough peers agree with us on the
+    /// previous checkpoint (CP-9).
     checkpoint_votes: bool,
     /// Deleting the batches that are no longer needed.
     deletion: bool,
     new_view: bool,
     proposal: bool,
     compaction: bool,
-    /// Fetching the decisions after the one that a peer has just sent.
+    /// Fetching the decided batches that follow the one which this peer has just sent.
     fetch_after: Option<(ReplicaId, Seq)>,
-    /// How many timers have yet to run.
+    /// The number of timers that still have to run for the current tick.
     timers: usize,
 }
 
@@ -178,7 +180,9 @@ impl Replica {
         self.begin_due_epoch();
         self.settle();
 
-        // These rely on the read barrier and on the head of the log, which are complete only now.
+        // These steps come last, because they rely on two things that the steps above may change:
+        // the read barrier (the number that we must execute before we answer reads), and the
+        // records with which a compacted log begins.
         self.reads.answer_pending_reads(observe!(self), &mut self.out);
         self.tentative.advance_shadow(observe!(self), &mut self.out);
         self.save_stable_state(self.saving_limit());
@@ -186,7 +190,8 @@ impl Replica {
         take(&mut self.out)
     }
 
-    /// Takes every step that follows from an input, until none is left. No handler calls this.
+    /// Takes every step that follows from an input, until none is left. Handlers never call this
+    /// function. They only queue outputs or set a flag in `due`.
     ///
     /// An earlier kind of step always goes first:
     ///
@@ -266,15 +271,18 @@ impl Replica {
         observe!(self).epoch_end()
     }
 
-    /// Returns the last number up to which this replica can prove its executed batches to others.
+    /// Returns the last sequence number up to which this replica has both executed the batches and
+    /// holds their commit certificates, so that it can prove them to others.
     ///
-    /// A fetched state brings no commit certificates. If they are missing above the stable
-    /// checkpoint, we collect them, or a peer that is behind might not get them anywhere.
+    /// This can be lower than the executed number, because a state transfer brings no commit
+    /// certificates. We fetch those that are missing above the stable checkpoint, since a lagging
+    /// peer might otherwise not get them from anybody.
     fn provable_through(&self) -> Seq {
         self.agreement.certificates().decided_through().min(self.executed())
     }
 
-    /// Sends the next status soon, because this replica waits for something.
+    /// Sends the next periodic status message early. A replica does this while it waits for
+    /// something, because peers respond to a status by retransmitting what it lacks.
     fn hasten_status(&mut self) {
         self.sync.peers.hasten_status(self.now.instant, self.settings.status_interval);
     }
@@ -304,7 +312,8 @@ mod invariants {
             let is_stuck = states.is_stuck() && !self.is_halted();
             inspection.holds("a state that checkpoints wait for is being saved", !is_stuck);
 
-            // Only a fetched state can be above the window (SY-4).
+            // Execution stays within the window, so a state above it must come from a state
+            // transfer, and we keep only one unsaved state of that kind (SY-4).
             let above_window = states.undurable().filter(|seq| *seq > agreement.window_end());
             inspection.at_most("unsaved states above the window", above_window.count(), 1);
         }

@@ -1,7 +1,8 @@
 //! Carries out the decisions of the watchdog and the mempool.
 //!
-//! They can make the replica complain, ask for a later view, propose or forward items that it has
-//! received, and keep evidence. Each of these is safe at any time.
+//! These two components can make the replica complain (say that it wants a later view), ask for a
+//! later view, propose or forward items that it has received, and keep evidence. Each of these
+//! actions is safe at any time, so a mistake there can only cost progress.
 
 use crate::observation::observe;
 use crate::watchdog::next_view;
@@ -20,18 +21,20 @@ impl Replica {
             .map(|(due, _)| due)
     }
 
-    /// The view for which this replica would complain now (VC-22).
+    /// Returns the view that this replica would want if it complained now. That is the next view
+    /// whose primary has not declined its turn (VC-22).
     pub fn next_view(&self) -> View {
         next_view(&self.sync.peers, observe!(self))
     }
 
-    /// Complains if the watchdog has a reason.
+    /// Runs the watchdog's timers, and complains about the current view if one of them has expired.
     pub(crate) fn tick_watchdog(&mut self) {
         self.update_empty_batch_timer();
         let now = self.now.instant;
 
-        // Some items may have become void since they arrived, for example because a key has expired.
-        // The primary is right to refuse these, so they must count for no verdict.
+        // A waiting item may have become invalid since it arrived, for example because its key has
+        // expired. The primary is right not to propose such items, so we remove them before we
+        // blame it for a delay.
         let is_stalled =
             self.watchdog.is_stalled(self.mempool.pool(), &self.sync.peers, observe!(self));
         if is_stalled || self.complaint_due().is_some_and(|due| due <= now) {
@@ -56,7 +59,7 @@ impl Replica {
         self.hasten_status();
     }
 
-    /// The view of this replica, or the later one that it has complained for.
+    /// Returns this replica's current view, or the later view that it wants if it has complained.
     pub fn wanted_view(&self) -> View {
         self.watchdog.wanted_view(observe!(self))
     }
@@ -67,7 +70,8 @@ impl Replica {
         self.process_complaints();
     }
 
-    /// Joins `W` complaints (VC-6), and leaves the view after `Q` (VC-4).
+    /// Complains too once `W` members have complained, because one of them is correct (VC-6).
+    /// Leaves the view once `Q` members have complained (VC-4).
     ///
     /// Like Raft's pre-vote, a complaint is only a wish, and its sender keeps voting. So faulty
     /// backups cannot end a view, and no correct replica leaves one alone.
@@ -75,8 +79,9 @@ impl Replica {
         let committee = self.epoch.committee();
         let current = self.view();
 
-        // This is the only way to a view-change. A replica that is still starting must not sign
-        // one, because its log may lack certificates that it has promised to show.
+        // Every view-change that we send is triggered here. A replica that is still starting must
+        // not sign one: its log may have lost prepared certificates, and a view-change has to list
+        // them all.
         if !self.may_vote() {
             return;
         }
@@ -103,7 +108,8 @@ impl Replica {
         self.empty_batch_deadline().into_iter().chain(batching).min()
     }
 
-    /// Offers the primary the items that wait at this backup (NC-2).
+    /// Tells the primary the keys of the items that wait at this backup, so that it can fetch those
+    /// that it lacks (NC-2).
     pub(crate) fn tick_offers(&mut self) {
         if let Some(offer) = self.mempool.take_offer(observe!(self)) {
             self.out.send(To::Peer(self.agreement.views().primary()), PeerMessage::Offer(offer));
@@ -116,7 +122,8 @@ impl Replica {
             return Err(Reject::Unrequested);
         }
 
-        // The backup waits, so it must hear from us (VC-1).
+        // The backup is waiting for these items, and will complain unless it hears from us within
+        // its timeout (VC-1).
         self.hasten_status();
         let wanted = self.mempool.choose_offered(from, offer, observe!(self));
         if !wanted.is_empty() {
@@ -126,7 +133,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Sends the primary the items that it fetches from the offer with this time.
+    /// Sends the primary the items that it has asked for in response to our offer. `offered` is the
+    /// time at which we sent that offer.
     pub(crate) fn send_offered(
         &mut self,
         to: ReplicaId,
@@ -149,7 +157,8 @@ impl Replica {
 
     // Empty batches (CP-4).
 
-    /// Starts the timer for empty batches when the epoch ends, and stops it afterwards.
+    /// Starts the watchdog's timer when the primary begins to owe empty batches, for example to
+    /// reach the last number of an epoch, and stops the timer when none are needed any more.
     pub(crate) fn update_empty_batch_timer(&mut self) {
         if self.watchdog.track_empty_batches(observe!(self).needs_empty_batches(), self.now.instant)
         {
@@ -167,15 +176,18 @@ impl Replica {
         {
             return is_needed.then_some(self.watchdog.last_progress());
         }
-        // While the epoch waits for keys, one batch at a time lets the agreed time pass. While it
-        // waits for saves, that leaves its last numbers to the clients.
+        // Otherwise we propose empty batches slowly, one at a time. If the epoch's end waits for
+        // new voting keys, that is enough to advance the agreed time, on which the wait is
+        // measured. If it waits for replicas to save their states, the epoch's remaining numbers
+        // stay available for clients' requests.
         let is_idle = observe!(self).highest_proposed() == self.executed();
         let pause = self.settings.view_change_timeout.halved().halved();
         (is_needed && is_idle).then(|| self.watchdog.last_progress().plus(pause))
     }
 
-    /// The end of an epoch needs the saves of a quorum anyway. So to wait for this gives no member
-    /// a say that it did not have.
+    /// Whether a quorum of members has little state left to save. Until then, the primary does not
+    /// hurry to the end of the epoch. A faulty member gains no power from this wait, because the
+    /// epoch cannot end before a quorum has saved its last state anyway.
     fn can_quorum_save_quickly(&self) -> bool {
         let own = self.states.has_much_to_save();
         let slow = usize::from(own) + self.sync.peers.count_with_much_to_save();
@@ -207,7 +219,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Makes this replica keep primaries that are proven faulty.
+    /// Stops this replica from complaining about a primary merely because evidence proves it
+    /// faulty.
     ///
     /// The simulator uses this to test faulty primaries for longer.
     #[cfg(feature = "testing")]

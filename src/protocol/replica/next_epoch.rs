@@ -1,8 +1,8 @@
 //! Begins the next epoch in all components (EP-7 to EP-9).
 //!
 //! A new epoch is like a restart without any votes, from the state at the last checkpoint. This
-//! replica keeps its state, the waiting requests, its view-change timeout and the lengths of the
-//! last terms. Everything else belongs to the epoch that ended.
+//! replica keeps its state, the waiting requests, its view-change timeout, and its record of how
+//! long the recent primaries served. Everything else belongs to the epoch that ended.
 
 use crate::epoch::epoch_proofs_after;
 use crate::observation::observe;
@@ -17,7 +17,8 @@ use std::sync::Arc;
 impl Replica {
     /// Begins the next epoch if the last checkpoint of this one became stable (EP-7).
     ///
-    /// This runs after everything else, because the input still belongs to the epoch that ends.
+    /// This runs only after the current input has been handled completely, because that input and
+    /// its consequences still belong to the old epoch.
     pub(crate) fn begin_due_epoch(&mut self) {
         let Some(certificate) = self.states.take_last_certificate() else { return };
         let tree = self.states.state(certificate.seq()).expect("a stable state is on disk");
@@ -26,8 +27,8 @@ impl Replica {
             EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
         let record = epoch_proof.proved_record();
         let Some(epoch) = record.and_then(|record| self.epoch.followed_by(&record)) else {
-            // More than `f` replicas are faulty: they certified an invalid state, which we have
-            // fetched.
+            // The certified state names no valid next epoch. That can only happen if more than `f`
+            // replicas are faulty, and we have fetched an invalid state that they certified.
             return;
         };
         let previous = self.epoch.number();
@@ -47,7 +48,9 @@ impl Replica {
         &mut self,
         epoch_proofs: Vec<VerifiedEpochProof>,
     ) -> Result<(), Reject> {
-        // We compare ids and not numbers: former members could sign a second history (EP-9).
+        // We skip proofs until one directly follows our epoch. We compare epoch ids and not epoch
+        // numbers, because former members could use their old keys to sign a second history with
+        // the same numbers (EP-9).
         let is_elsewhere = |proof: &VerifiedEpochProof| proof.epoch.previous != self.epoch.id();
         let epoch_proofs = Vec::from_iter(epoch_proofs.into_iter().skip_while(is_elsewhere));
         let (Some(first), Some(last)) = (epoch_proofs.first(), epoch_proofs.last()) else {
@@ -55,8 +58,9 @@ impl Replica {
         };
         let end = first.certificate();
         if end.seq() == self.executed() && !self.states.is_diverged() {
-            // We have computed this state, and it will be on disk soon. Then the checkpoint becomes
-            // stable, and we begin the next epoch without fetching anything.
+            // We have computed the last state of our epoch ourselves, and it will be on disk soon.
+            // Its checkpoint then becomes stable, and we begin the next epoch without fetching
+            // anything.
             self.learn_certificate(end);
             return Ok(());
         }
@@ -76,7 +80,7 @@ impl Replica {
         assert!(self.agreement.is_drained(), "its outputs belong to the epoch that ends");
         assert_eq!(start.seq(), epoch.start(), "an epoch begins at its certified checkpoint");
 
-        // Keep what outlives the old epoch.
+        // The requests of undecided batches and the certified state carry over into the new epoch.
         self.requeue_requests(&self.agreement.undecided());
         self.states.on_epoch_proof(&start);
 
@@ -115,8 +119,8 @@ impl Replica {
         self.reads.reset_barrier(start);
     }
 
-    /// Handles a message of another epoch. A replica in an earlier one gets the epoch proofs
-    /// (EP-8).
+    /// Rejects a message of another epoch. If its sender is in an earlier epoch, we send it the
+    /// epoch proofs that it needs to catch up (EP-8).
     pub(crate) fn on_other_epoch(&mut self, from: ReplicaId, epoch: Epoch) -> Result<(), Reject> {
         let pause = self.settings.status_interval.halved();
         if epoch < self.epoch.number()

@@ -1,7 +1,7 @@
-//! What every component may read.
+//! The read-only view of the replica that is passed to every component.
 //!
 //! A component changes only itself, and what its caller lends it as `&mut`. An [`Observation`] has
-//! only shared references and copies, so passing one gives nothing away.
+//! only shared references and copies, so a component cannot change anything through it.
 
 use crate::ReplicaSettings;
 use crate::order::batches::Batches;
@@ -19,8 +19,9 @@ use std::collections::BTreeSet;
 /// has less than that in progress.
 const MAX_HELD_BATCHES: u64 = 4;
 
-/// The operations in unexecuted batches for which a backup votes (NC-13). So many plain puts are about
-/// as much work as one batch may be.
+/// A backup votes ahead of its execution only while the unexecuted batches hold at most this many
+/// operations in total (NC-13). Executing this many plain puts is about the most work that a single
+/// batch may cause.
 const MAX_OPERATIONS_AHEAD: u64 = 8_192;
 
 /// A read-only view of a replica. Nothing in it can sign, send or write.
@@ -37,7 +38,7 @@ pub(crate) struct Observation<'a> {
     pub(crate) provable_through: Seq,
     pub(crate) window_end: Seq,
     pub(crate) view_change_timeout: Span,
-    /// Since when a read waits for a batch that is not executed.
+    /// Since when a read has been waiting for a batch to be executed, if any read is waiting.
     pub(crate) read_blocked_since: Option<Instant>,
     pub(crate) settings: &'a ReplicaSettings,
     pub(crate) epoch: &'a ActiveEpoch,
@@ -58,19 +59,21 @@ impl<'a> Observation<'a> {
         self.views.is_active() && !self.views.is_primary()
     }
 
-    /// The view that this replica names to clients.
+    /// The view number that this replica reports to clients. It is shifted so that a client can
+    /// compute the primary from it without knowing the epoch's first primary.
     pub(crate) fn view_for_clients(&self) -> View {
         self.epoch.committee().view_for_clients(self.views.current())
     }
 
-    /// How long the slowest supported link needs to send this many bytes to all other members, if
-    /// that is long enough to matter in a view change (TR-6, TR-8).
+    /// Returns how long the slowest supported link needs to send this many bytes to all other
+    /// members. Returns `None` if that time is too short to delay a view change (TR-6, TR-8).
     pub(crate) fn long_broadcast(&self, bytes: usize) -> Option<Span> {
         let time = transfer_time(bytes as u64).times(self.epoch.committee().size() as u64 - 1);
         (time > self.settings.view_change_timeout.halved().halved()).then_some(time)
     }
 
-    /// Whether all other members can get a copy of this without holding up a view change.
+    /// Whether this message is small enough to be sent to all other members without delaying a view
+    /// change.
     pub(crate) fn is_small(&self, message: &impl Wire) -> bool {
         self.long_broadcast(wire::size(message)).is_none()
     }
@@ -80,7 +83,8 @@ impl<'a> Observation<'a> {
         self.epoch.committee().replicas().filter(move |replica| *replica != id)
     }
 
-    /// Whether a replica may have the data: it is a member, or may join (EP-13).
+    /// Whether a replica is allowed to receive the cluster's data, because it is a member or is
+    /// planned to join in the next epoch (EP-13).
     pub(crate) fn may_have_data(&self, replica: ReplicaId) -> bool {
         let is_joining = |next_epoch: &NextEpoch| next_epoch.key_of(replica).is_some();
         self.epoch.committee().has(replica)
@@ -89,7 +93,7 @@ impl<'a> Observation<'a> {
 
     // Proposals and decisions.
 
-    /// The commit certificate for a number, if its batch is here.
+    /// The commit certificate for a sequence number, if this replica also has the batch.
     pub(crate) fn executable(&self, seq: Seq) -> Option<&'a Verified<CommitCertificate>> {
         self.certificates.decided(seq).filter(|certificate| self.batches.has(certificate.digest()))
     }
@@ -105,7 +109,8 @@ impl<'a> Observation<'a> {
         voters.filter(|voter| *voter != self.id && *voter != self.views.primary()).collect()
     }
 
-    /// The size of the proposed batches above a number, accepted or not.
+    /// The total bytes of the batches proposed above this sequence number, whether or not this
+    /// replica has accepted them yet.
     pub(crate) fn proposed_bytes_above(&self, seq: Seq) -> u64 {
         let accepted =
             self.views.accepted(seq.next()).filter_map(|(_, digest)| self.batches.get(digest));
@@ -120,7 +125,8 @@ impl<'a> Observation<'a> {
     /// Without a limit, a faulty primary could get a whole window of large batches prepared, and
     /// resign. Its successor would have to fetch them all, and would run out of time.
     ///
-    /// The next number is exempt, so proposals in any order cannot block execution.
+    /// The next number to execute is exempt from the limit. Otherwise later proposals that arrive
+    /// first could use up the room, and block execution.
     pub(crate) fn has_room_for_proposal(&self, seq: Seq) -> bool {
         // A replica that fetches a state executes nothing, but the others may need its votes. So
         // batches up to a certified checkpoint count as done.
@@ -131,9 +137,10 @@ impl<'a> Observation<'a> {
 
     /// Whether this backup may vote for a batch before it has executed the earlier ones (NC-13).
     ///
-    /// A faulty primary could otherwise have a whole window of expensive batches decided just before
-    /// its deadline, and all later requests would wait for a minute. Only execution shows the work
-    /// of a batch, so we limit both the batches and their operations.
+    /// Without a limit, a faulty primary could get a whole window of expensive batches decided just
+    /// before it is replaced, and all later requests would wait a minute for their execution. The
+    /// cost of a batch is only known once it has been executed, so we limit the number of batches
+    /// and of their operations instead.
     pub(crate) fn may_vote_ahead(&self, seq: Seq, batch: &Batch) -> bool {
         let next = self.executed.next();
         if seq <= next {
@@ -150,8 +157,9 @@ impl<'a> Observation<'a> {
 
     /// Maximum batches that a correct primary has in progress.
     ///
-    /// At the end of an epoch, most of them are empty. Many at once share the syncs of the log, and
-    /// clients wait less.
+    /// The limit is higher at the end of an epoch, when the primary fills the remaining numbers
+    /// with mostly empty batches. Batches that are in progress together share the syncs of the log,
+    /// so the epoch ends sooner, and clients wait less.
     pub(crate) fn pipeline(&self) -> u64 {
         let factor = if self.epoch_end().is_some() { 8 } else { 1 };
         self.settings.pipeline.saturating_mul(factor)
@@ -190,11 +198,11 @@ impl<'a> Observation<'a> {
         self.executor.plan_of(self.epoch.number())?.end()
     }
 
-    /// Whether this replica may have executed the last number of the epoch. Then it must not answer
-    /// for the epoch any more: the next one may have begun.
+    /// Whether this replica may have executed the last number of the epoch. If so, it must no
+    /// longer answer clients in the name of this epoch, because the next one may have begun.
     ///
-    /// A repair can take the state back below a checkpoint that this replica has signed. That may
-    /// have been the last one (ST-12).
+    /// After disk damage, a replica can restart with a state below a checkpoint that it has signed.
+    /// It cannot tell whether that checkpoint was the epoch's last, so it assumes so (ST-12).
     pub(crate) fn may_have_ended_epoch(&self) -> bool {
         self.executor.configuration().epoch > self.epoch.number()
             || self.agreement.own_checkpoint_votes().any(|vote| vote.body.seq > self.executed)
@@ -207,13 +215,14 @@ impl<'a> Observation<'a> {
         match self.epoch_end() {
             Some(end) => end > self.states.highest_certified(),
             None if self.lacks_first_checkpoint(self.executed) => true,
-            // While the end waits for keys, only batches let the agreed time pass.
+            // The epoch's end is not fixed until the members have announced new keys, or a timeout
+            // has passed. That timeout is measured in agreed time, which only batches advance.
             None => self.executor.plan_of(self.epoch.number()).is_some_and(NextEpoch::is_ending),
         }
     }
 
-    /// Whether this cluster was restored, and needs batches after this number to certify a state
-    /// (RS-6).
+    /// Whether this cluster was restored from a snapshot, and needs more batches after `seq` to
+    /// reach its first checkpoint. Until then, no quorum has certified the restored state (RS-6).
     pub(crate) fn lacks_first_checkpoint(&self, seq: Seq) -> bool {
         self.epoch.genesis().origin.is_some()
             && self.states.highest_certified() == Seq::GENESIS
@@ -224,7 +233,8 @@ impl<'a> Observation<'a> {
 
     /// Whether this replica answers reads at all (RD-5).
     pub(crate) fn may_answer_reads(&self) -> bool {
-        // Until it may vote, a replica does not know its barrier.
+        // A read must wait for every batch that this replica may have committed (the read barrier).
+        // Until it may vote, a restarted replica does not know which batches those are.
         let knows_barrier = self.may_vote;
         let trusts_state = !self.is_in_transfer && !self.states.is_diverged();
 

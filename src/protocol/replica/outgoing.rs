@@ -6,7 +6,7 @@ use quorate_message::{PeerMessage, ToClient};
 /// The recipient of a message between replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum To {
-    /// Every other replica that has not left ([`super::Replica::departed`]).
+    /// Every other replica, except former members of the cluster ([`super::Replica::departed`]).
     Everyone,
     Peer(ReplicaId),
 }
@@ -25,6 +25,7 @@ pub enum Outgoing {
     Peer(To, Epoch, Box<PeerMessage>),
     /// To a process of a client, if it is connected.
     Client(ClientProcess, ToClient),
-    /// To this replica itself, as [`super::Input::Reserved`], once the reservation is on disk.
+    /// A note to this replica itself, which says that its vote reservation is now on disk. The host
+    /// delivers it as [`super::Input::Reserved`].
     Reserved(View, Seq),
 }

@@ -1,5 +1,5 @@
-//! The way of requests, announcements and timer reports into the pool, and back into it after a view
-//! change.
+//! Adds client requests, announcements of voting keys and timer reports to the pool of waiting
+//! items, and puts them back there after a view change.
 
 use crate::Replica;
 use crate::mempool::Room;
@@ -12,8 +12,9 @@ use quorate_message::{BatchItem, NextKey, Reject, Request, Signed, TimerReport, 
 impl Replica {
     /// Handles a request that the client sent itself.
     ///
-    /// Sends stored results of executed numbers (CL-1). If a number is open, the request enters the
-    /// pool, and a backup offers it to the primary (NC-2).
+    /// For operations that were already executed, the client gets the stored results again (CL-1).
+    /// If any operation may still be executed, the request enters the pool, and a backup offers it
+    /// to the primary (NC-2).
     pub(crate) fn on_request(
         &mut self,
         from: ClientProcess,
@@ -28,13 +29,15 @@ impl Replica {
         }
         let open = self.executor.require_open(body);
         if open == Err(Reject::UnknownClient) {
-            // We may only be behind, and not know a new key yet. So the refusal waits for the read
-            // barrier, like a read (CL-12).
+            // The client's key may be new, and unknown to us only because we are behind. So before
+            // we tell the client, we wait until we have caught up as far as a read requires
+            // (CL-12).
             let _ = self.on_query(from, Query::Refusal(body.key, body.first));
         }
 
-        // A request may be executed in part, so these come before we reject one that has nothing
-        // left to execute.
+        // Some or all of the request's operations may have been executed or have expired. The
+        // client needs to hear about those even if nothing is left to execute, so we report them
+        // before we return the error in `open`.
         clients::report_expiry(from, body.session, body.numbers(), observe!(self), &mut self.out);
         clients::resend_results(from, body, observe!(self), &mut self.out);
         open?;
@@ -47,7 +50,8 @@ impl Replica {
         from: ReplicaId,
         request: Verified<Signed<Request>>,
     ) -> Result<(), Reject> {
-        // A faulty replica could otherwise start timers for requests that the primary never gets.
+        // Only the primary takes forwarded requests. If backups did, a faulty replica could make
+        // them wait for a request that the primary never gets, and then blame the primary.
         if !self.agreement.views().is_primary() {
             return Err(Reject::Unrequested);
         }
@@ -55,15 +59,17 @@ impl Replica {
         self.enqueue_item(BatchItem::Request(request.into_inner()), Some(from))
     }
 
-    /// Handles the announcement of a key. It is ordered like a client's request.
+    /// Handles a replica's announcement of its voting key for the next epoch. The announcement is
+    /// ordered like a client's request.
     pub(crate) fn on_next_key(
         &mut self,
         from: ReplicaId,
         next: Verified<Signed<NextKey>>,
     ) -> Result<(), Reject> {
-        // A replica may report a lost disk only after a pause since its last one, and the primary's
-        // clock judges that. A backup subtracts the clocks' tolerance. Otherwise it could wait for
-        // an announcement that a correct primary cannot order yet, and depose it (EP-6).
+        // A replica may report a lost disk only some time after its previous loss, and the
+        // primary's clock decides whether that time has passed. A backup's clock may be ahead, so
+        // the backup subtracts the allowed clock skew. Otherwise it could wait for an announcement
+        // that a correct primary cannot order yet, and depose that primary (EP-6).
         let tolerance = if self.agreement.views().is_primary() {
             Span::ZERO
         } else {
@@ -76,7 +82,8 @@ impl Replica {
         self.enqueue_item(BatchItem::NextKey(next.into_inner()), Some(from))
     }
 
-    /// Handles a report of ended timers. It is ordered like a client's request.
+    /// Handles a replica's report that replicated timers, such as those of leases, have expired by
+    /// its clock. The report is ordered like a client's request.
     pub(crate) fn on_timer_report(
         &mut self,
         from: ReplicaId,
@@ -90,8 +97,9 @@ impl Replica {
 
     /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
     fn enqueue_item(&mut self, item: BatchItem, peer: Option<ReplicaId>) -> Result<(), Reject> {
-        // At the primary, each backup has room of its own for what it forwards. So a client that
-        // fills its queue here cannot keep out a request for which a backup's timer runs (NC-2).
+        // At the primary, each backup has a separate quota for the items that it forwards.
+        // Otherwise a client could fill its own queue here to keep out a request that a backup is
+        // waiting for, and the backup would blame the primary (NC-2).
         let room = match peer {
             Some(backup) if self.agreement.views().is_primary() => Room::Of(backup),
             _ => Room::Common,
@@ -122,7 +130,8 @@ impl Replica {
 
     /// Marks the requests of a batch as proposed, to avoid proposing them twice.
     ///
-    /// Executed batches are left out: a request that was refused there may be proposed again.
+    /// Batches that were already executed are ignored, because a request that was refused in such a
+    /// batch may have to be proposed again.
     pub(crate) fn mark_proposed(&mut self, seq: Seq, digest: Digest) {
         if seq > self.executed()
             && let Some(batch) = self.batches.get(digest)

@@ -10,13 +10,14 @@ use quorate_message::ActiveEpoch;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaSettings {
     /// Initial view-change timeout (VC-8). A primary is replaced if it is silent for that long, or
-    /// makes anything wait for four times as long.
+    /// makes a request or proposal wait for four times as long.
     pub view_change_timeout: Span,
     /// Maximum view-change timeout. It must exceed the slowest view change that may occur,
     /// including the fetch of missing batches.
     pub max_view_change_timeout: Span,
-    /// Maximum busy time after which the primary is replaced by the next one (VC-20). A term lasts
-    /// at least four view-change timeouts, even if that is more.
+    /// Maximum term of a primary: the time under load after which it is routinely replaced by the
+    /// next one (VC-20). A term lasts at least four view-change timeouts, even if this setting is
+    /// lower.
     pub term: Span,
     /// Whether this replica declines its routine turn as the primary (VC-22).
     pub decline_turn: bool,
@@ -25,40 +26,46 @@ pub struct ReplicaSettings {
     /// Time without any data from the source of a fetch, after which another replica is asked
     /// (TR-3).
     pub fetch_timeout: Span,
-    /// Maximum batches that the primary has in progress, and that a backup votes ahead (NC-13).
+    /// Maximum batches that the primary has proposed and not executed yet. A backup also votes at
+    /// most this far ahead of its own execution (NC-13).
     pub pipeline: u64,
-    /// The primary proposes small batches only while fewer than this number are in progress. A
-    /// distant cluster allows more.
+    /// The primary proposes small batches only while fewer than this many batches are in progress.
+    /// It allows more if the latency between the replicas is high.
     pub eager_batches: u64,
     /// Maximum time for which the primary holds a small batch back for more requests.
     ///
-    /// It expects requests of as many clients as recently. The delay is never longer than agreement
-    /// takes. 0 disables it.
+    /// The primary waits for requests from as many clients as it has recently served. The delay is
+    /// never longer than agreement on a batch takes. 0 disables the delay.
     pub batching_delay: Span,
-    /// Minimum requests in a batch for which replicas share the signature checks (OP-2). For
-    /// smaller batches, the check is faster than waiting for the votes of others.
+    /// For batches with at least this many requests, only some backups check the clients'
+    /// signatures, and the others rely on their votes (OP-2). For smaller batches, checking is
+    /// faster than waiting for those votes.
     pub shared_checks_min_requests: usize,
-    /// Minimum time that others have to check a batch before this replica checks it, too.
+    /// Minimum time for which this replica waits for other backups to check the signatures in a
+    /// batch, before it checks them itself.
     ///
-    /// If agreement takes longer, they have that long, but at most a quarter of
-    /// `view_change_timeout`.
+    /// If agreement on a batch usually takes longer, the replica waits for that long instead, but
+    /// at most for a quarter of `view_change_timeout`.
     pub shared_checks_timeout: Span,
-    /// Numbers for which this replica reserves its votes in advance (OP-3).
+    /// How many sequence numbers one vote reservation covers: a log record that says in advance
+    /// that this replica may vote on them (OP-3).
     ///
-    /// Reserved votes need no sync of their own, but a crash may cost this replica some of them
-    /// (OP-4). With 0, each vote is synced before it is sent.
+    /// A prepare or pre-prepare for a reserved number needs no disk sync of its own. In return, the
+    /// replica may have to abstain on these numbers after a crash (OP-4). With 0, each vote is
+    /// synced before it is sent.
     pub vote_reservation: u64,
     /// Bytes of executed batches after which the state is saved (CP-7).
     ///
-    /// A start executes the batches since then again. With a lower value, it is faster, and the
-    /// replica writes more.
+    /// At a start, the replica executes all batches since the last saved state again. A lower value
+    /// makes the start faster, but the replica writes more to disk.
     pub replay_bytes: u64,
     /// The replica sends tentative replies while agreement usually takes at least this long (TE-5).
     pub tentative_threshold: Span,
 }
 
 impl ReplicaSettings {
-    /// `E`: the longest extension of the timeout of a fetch by a transfer (TR-3).
+    /// The most by which the timeout of a fetch is extended while data keeps arriving. The
+    /// specification calls this `E` (TR-3).
     pub fn max_extension(&self, epoch: &ActiveEpoch) -> Span {
         epoch.max_extension().min(self.max_view_change_timeout)
     }

@@ -1,7 +1,8 @@
-//! Finds checkpoints on which the replicas disagree so much that none can be certified (CP-11).
+//! Detects a split: a checkpoint on which the replicas disagree so much that no digest can get a
+//! quorum (CP-11).
 //!
-//! This is only a report for operators. The host asks for it, so it keeps no state, and adds
-//! nothing to the cost of an input.
+//! This is only a report for operators. It is computed on demand, so it keeps no state, and does
+//! not slow down the handling of inputs.
 
 use crate::Replica;
 use quorate_core::types::{Committee, Digest, ReplicaId, Seq};
@@ -17,9 +18,10 @@ pub struct Split {
     pub certified: Seq,
     /// The latest checkpoint that can get no certificate.
     pub seq: Seq,
-    /// Who has signed which digest for it.
+    /// Who has signed which digest for the checkpoint `seq`.
     pub signers: Signers,
-    /// The replicas that have signed the last checkpoint of the window, and so cannot change sides.
+    /// The replicas that have signed the last checkpoint of the window. They cannot change sides
+    /// any more, because a replica signs each checkpoint only once.
     pub signed_last: BTreeSet<ReplicaId>,
     /// Whether every checkpoint of the window is split, so that the window can never move.
     pub is_final: bool,
@@ -35,7 +37,8 @@ impl Replica {
             signers.entry(vote.digest).or_default().insert(vote.by);
         }
 
-        // The window will move to the certificate, even if our disk has not got that far yet.
+        // We compute the window from the highest certified checkpoint. It will become our stable
+        // checkpoint, even if our disk has not got that far yet.
         let epoch_end = self.epoch_end().unwrap_or(Seq(u64::MAX));
         let window_end = certified.plus(self.epoch.parameters.window).min(epoch_end);
         let interval = self.epoch.parameters.checkpoint_interval;
@@ -51,7 +54,8 @@ impl Replica {
 
 /// Whether no digest would have a quorum, even with the votes of all who have not signed yet.
 ///
-/// Correct replicas that agree are a quorum, so faulty ones cannot make this true.
+/// The correct replicas alone are a quorum. So as long as they agree, faulty replicas cannot cause
+/// a false alarm.
 fn is_split(signers: &Signers, committee: Committee) -> bool {
     let undecided = committee.size() - all_of(signers).len();
     signers.values().all(|side| side.len() + undecided < committee.quorum())

@@ -50,17 +50,17 @@ pub struct StartOptions {
 /// The batches that the log has as executed.
 type DecidedBatches = BTreeMap<Seq, (Verified<CommitCertificate>, Option<Batch>)>;
 
-/// The records of the log, by who needs them.
+/// The records of the log, grouped by the component that needs them.
 #[derive(Default)]
 struct SortedLog {
     of_agreement: Vec<pbft::Record>,
-    /// The batches that these name.
+    /// The batches to which the records in `of_agreement` refer.
     batches: BTreeMap<Digest, Batch>,
     decided: DecidedBatches,
 }
 
 impl SortedLog {
-    /// Also gives the watchdog its records.
+    /// Groups the records, and passes those of evidence and complaints directly to the watchdog.
     fn new(records: Vec<VerifiedRecord>, id: ReplicaId, watchdog: &mut Watchdog) -> SortedLog {
         let mut log = SortedLog::default();
         for record in records {
@@ -143,8 +143,9 @@ impl Replica {
         };
         replica.restore(states, batches, decided)?;
 
-        // A replica that may vote also answers reads, unless it is fetching a state. Without the
-        // first state of a restored cluster, it would answer them from an empty one (RS-6).
+        // A cluster that was restored from a backup begins with a base state. If we lack that
+        // state, have a voting key and are not fetching a state, we must not start, because we
+        // would answer reads from an empty state (RS-6).
         if replica.epochs.has_key() && replica.executor.lacks_base() && !replica.is_in_transfer() {
             return Err(StartError::NoBase);
         }
@@ -166,8 +167,8 @@ impl Replica {
 
     /// Begins the latest epoch that the cluster file proves, if the disk is older (EP-9).
     ///
-    /// The members of the epochs between may all have left and turned faulty since. We must not
-    /// learn the way forward from them.
+    /// We must not ask the members of the epochs in between what came next, because they may all
+    /// have left the cluster and turned faulty since.
     fn begin_proven_epoch(&mut self) {
         let mut later = self.epoch.genesis().proven_epochs();
         later.retain(|proven| proven.epoch.number() > self.epoch.number());
@@ -179,8 +180,8 @@ impl Replica {
 
     /// Whether the saved state is later than the end of the log's epoch (ST-6).
     ///
-    /// A state of the next epoch is saved only after the log of that epoch was synced. So this log
-    /// is an old one, and lacks votes that we may have cast since.
+    /// A state of the next epoch is saved only after the log of that epoch was synced. So if the
+    /// state is ahead, the log must be an old copy, which lacks votes that we may have cast since.
     fn is_state_ahead_of_log(&self) -> bool {
         let configuration = self.executor.configuration();
         let next = self.epoch.number().next();
@@ -190,7 +191,8 @@ impl Replica {
 
     // Replaying the log.
 
-    /// Brings the other components up to the agreement, which has read its records already.
+    /// Restores the states, the batches and the read barrier. The agreement has already been
+    /// restored from its own records.
     fn restore(
         &mut self,
         states: BTreeMap<Seq, Tree>,
@@ -205,7 +207,8 @@ impl Replica {
         self.restore_decided(decided);
         self.settle();
 
-        // The log also has the batches of earlier views, until their numbers are stable.
+        // We keep only the batches that the agreement still needs. The log has more, because
+        // batches of earlier views stay there until a stable checkpoint covers their numbers.
         for digest in self.agreement.retain_needed_batches() {
             if let Some(batch) = batches.remove(&digest) {
                 self.store_batch(batch);
@@ -217,7 +220,8 @@ impl Replica {
         }
 
         // Before the crash, we may have sent commits that let clients see writes. The log may lack
-        // the last decisions, so reads wait for all that may have been (RD-4).
+        // the last decisions, so reads must wait for every batch that may have been decided: those
+        // that we have prepared, and those that the last new-view has chosen (RD-4).
         let prepared = self.agreement.highest_open_prepared().map(|open| open.seq());
         let chosen = views.entered().map(|entered| views.chosen_by(entered));
         let barrier = prepared.max(chosen).unwrap_or(self.epoch.start());
@@ -232,16 +236,18 @@ impl Replica {
 
     /// Computes the states that were durable before the restart (ST-7).
     ///
-    /// Usually there is one saved state, at or below the stable checkpoint. A later one was fetched
-    /// or ends the epoch. Peers may still need the stable state then, so we compute that, too.
+    /// Usually there is one saved state, at or below the stable checkpoint. There may also be a
+    /// later one, which was fetched or is the last of the epoch. Peers may still need the stable
+    /// state in that case, so we compute it, too.
     fn reproduce_states(
         &mut self,
         mut states: BTreeMap<Seq, Tree>,
         decided: &DecidedBatches,
     ) -> Result<(), StartError> {
         if let Some((&first, _)) = states.range(..=self.stable()).next_back() {
-            // The log has not learnt of the state that was saved at the last stop. Until it does,
-            // each start would read the batches before it, too.
+            // If the log still has batches that this saved state covers, it was not compacted after
+            // the save, as happens with the save at shutdown. We compact it now, or each start
+            // would read those batches again.
             self.due.compaction |= decided.range(..=first).next().is_some();
             states = states.split_off(&first);
         }
@@ -281,8 +287,9 @@ impl Replica {
         }
     }
 
-    /// Keeps the executed batches in the window, for peers that are behind. If the stable state is
-    /// damaged, we need them ourselves once we have fetched it (ST-10).
+    /// Restores the decided batches in the window, because peers that are behind may ask for them.
+    /// If our stable state is damaged, we also need them ourselves, to execute them once we have
+    /// fetched that state (ST-10).
     fn restore_decided(&mut self, mut decided: DecidedBatches) {
         let last = self.agreement.window_end();
         let above_stable = decided.split_off(&self.stable().next());
@@ -304,8 +311,9 @@ impl Replica {
         }
     }
 
-    /// The certificate of the stable checkpoint. Until the members have signed the start of an
-    /// epoch again, the proof of the epoch has it.
+    /// The certificate of the stable checkpoint. At the start of an epoch, until the new members
+    /// have signed its first checkpoint, this is the previous epoch's certificate from the epoch
+    /// proof.
     pub(crate) fn restored_certificate(&self) -> Option<Verified<CheckpointCertificate>> {
         if let Some(certificate) = self.stable_certificate() {
             return Some(certificate.clone());
@@ -328,7 +336,8 @@ impl Replica {
     pub(crate) fn on_start_query(&mut self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
         self.epochs.on_start_query(from, &mut self.out);
 
-        // An answer is much larger than the query, so a peer cannot have it as often as it likes.
+        // An answer is much larger than the query, so we answer the same query again only if our
+        // earlier answer was lost.
         if !self.sync.deliveries.try_answer_start(from, nonce, self.now.instant) {
             return Err(Reject::Duplicate);
         }
@@ -351,7 +360,8 @@ impl Replica {
         let is_first =
             self.epochs.count_start_answer(from, self.epoch.committee().quorum(), &mut self.out);
 
-        // A faulty peer could otherwise raise the read barrier again and again.
+        // Only the first answer of each peer counts, because a faulty peer could otherwise raise
+        // the read barrier again and again.
         if is_first {
             self.raise_barrier_for(&answer);
         }
@@ -364,7 +374,8 @@ impl Replica {
 
     /// Makes reads wait for all batches that may have been decided, as far as a peer knows (RD-4).
     fn raise_barrier_for(&mut self, answer: &VerifiedStartAnswer) {
-        // A number that the latest new-view left out may never be executed.
+        // If the latest new-view has left this number out, its batch was not decided. An idle
+        // cluster might never execute that number, so reads must not wait for it.
         if let Some(certificate) = &answer.highest
             && !self.agreement.views().is_ruled_out(certificate.view(), certificate.seq())
         {
@@ -390,7 +401,9 @@ impl Replica {
             self.fetch_batch(digest, Whereabouts::unknown(seq));
         }
 
-        // Otherwise the cluster would stand still until the backups' timeout (OP-5).
+        // A restarted primary cannot propose the next number if it may already have done so before
+        // the crash. It then resigns at once, or the cluster would stand still until the backups
+        // time out (OP-5).
         if self.agreement.must_resign(self.executed()) {
             self.complain(self.next_view(), ViewChangeReason::CannotPropose);
         }

@@ -1,4 +1,5 @@
-//! What a host can read: for its connections, for operators, and for tests.
+//! Read-only accessors for the host, which is the program that runs the replica. It uses them to
+//! manage its connections, to inform operators, and in tests.
 
 use crate::observation::observe;
 use crate::watchdog::is_behind;
@@ -31,7 +32,7 @@ impl Replica {
         self.agreement.views().is_active()
     }
 
-    /// Whether this replica may vote, and why not.
+    /// Whether this replica may vote, and if not, why not.
     pub fn participation(&self) -> &Participation {
         self.epochs.participation()
     }
@@ -76,23 +77,26 @@ impl Replica {
         self.watchdog.timeouts.view_change()
     }
 
-    /// Whether that timeout is above its setting.
+    /// Whether the view-change timeout has grown above its configured initial value.
     pub fn has_timeout_grown(&self) -> bool {
         self.view_change_timeout() > self.settings.view_change_timeout
     }
 
-    /// The length of a primary's term, and how much of it the current view has used (VC-20).
+    /// The time after which the current primary is routinely replaced (its term), and how much of
+    /// that time it has used (VC-20).
     pub fn term(&self) -> (Span, Span) {
         (self.watchdog.term(), self.watchdog.term_used())
     }
 
-    /// How long anything may wait for the primary (VC-2).
+    /// How long a request or proposal may wait for the primary before this replica asks for a view
+    /// change (VC-2).
     pub fn deadline(&self) -> Span {
         self.watchdog.timeouts.deadline()
     }
 
-    /// How long the oldest request of each queue has waited for the primary of this view. A wait
-    /// that is exempt from the deadline does not count, and neither does the time beyond it.
+    /// How long the oldest request in each client's queue has waited for the primary of this view,
+    /// up to the deadline. Yields nothing while this replica may not vote or is behind, because it
+    /// does not blame the primary for waits then.
     pub fn waits(&self) -> impl Iterator<Item = (ClientId, Span)> {
         let is_timed = self.may_vote() && !is_behind(&self.sync.peers, observe!(self));
 
@@ -190,7 +194,7 @@ impl Replica {
         self.epochs.is_removed(observe!(self))
     }
 
-    /// A voting key that someone else has announced with this replica's identity key.
+    /// A voting key that was announced under this replica's identity key, but not by this replica.
     pub fn foreign_key(&self) -> Option<PublicKey> {
         self.epochs.foreign_key(observe!(self))
     }
@@ -198,8 +202,8 @@ impl Replica {
 
 /// The number of items that a replica holds in memory, for metrics and tests.
 ///
-/// Each has a limit that follows from the genesis (LI-1). Every other field has one, too, which
-/// `check_invariants` states.
+/// Each count has a limit that follows from the parameters in the genesis (LI-1). The replica's
+/// other collections have limits, too, which `check_invariants` states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemoryUsage {
     /// Slots of the current view; at most the window.
@@ -214,7 +218,7 @@ pub struct MemoryUsage {
     pub signed_votes: usize,
     /// View-changes; at most one for each replica.
     pub view_changes: usize,
-    /// Waiting requests; at most four windows for each lane of a client.
+    /// Waiting requests; at most four times the client window in each of a client's two queues.
     pub waiting: usize,
     /// Fetches in progress. For each number of the window, at most two of batches and one of a
     /// proposal.

@@ -44,17 +44,18 @@ const TIMERS: [Timer; 13] = [
     },
     Timer { deadline: |replica| replica.mempool.offer_deadline(), run: Replica::tick_offers },
     Timer { deadline: Replica::shared_check_deadline, run: Replica::tick_shared_checks },
-    // A new primary stops waiting for batches and view-changes after some time (VC-10). That needs
-    // no deadline of its own, because its statuses cause frequent ticks.
+    // A new primary stops waiting for batches and view-changes after some time (VC-10). This timer
+    // needs no deadline of its own, because the timer for status messages causes frequent ticks
+    // during a view change.
     Timer { deadline: |_| None, run: |replica| replica.due.new_view = true },
     Timer { deadline: Replica::complaint_due, run: Replica::tick_watchdog },
     Timer { deadline: Replica::proposal_deadline, run: |replica| replica.due.proposal = true },
-    // The replica answers waiting reads after every input.
+    // This timer only has to wake the replica, which answers waiting reads after every input.
     Timer { deadline: |replica| replica.reads.deadline(observe!(replica)), run: |_| {} },
 ];
 
 impl Replica {
-    /// Makes all timers due.
+    /// Schedules every timer to run once. Each timer checks for itself whether it has work to do.
     pub(super) fn on_tick(&mut self) {
         self.due.timers = TIMERS.len();
     }
@@ -67,7 +68,8 @@ impl Replica {
 
     fn tick_announcement(&mut self) {
         if let Some(next) = self.epochs.tick_announcement(observe!(self), &mut self.out) {
-            // The other replicas judge whether it may be ordered now.
+            // We ignore it if we cannot queue our own key announcement. It was also sent to the
+            // other replicas, which judge for themselves whether it may be ordered now.
             let _ = self.on_next_key(self.id, next);
         }
     }
@@ -80,7 +82,8 @@ impl Replica {
         if let Some(report) = self.agreed_timers.tick(keys, peers, deadline, replica, &mut self.out)
         {
             let key = BatchItem::TimerReport(Signed::clone(&report)).key();
-            // The other replicas judge whether it may be ordered now.
+            // We ignore it if we cannot queue our own report. It was also sent to the
+            // other replicas, which judge for themselves whether it may be ordered now.
             let _ = self.on_timer_report(self.id, report);
             self.mempool.backdate(key, self.agreed_timers.report_waits_since());
         }

@@ -20,7 +20,8 @@ fn ensure(holds: bool, refusal: impl Into<CommandRefusal>) -> Outcome {
     if holds { Ok(()) } else { Err(refusal.into()) }
 }
 
-/// The state as some changes leave it. It is dropped if one of them is refused.
+/// A copy of the state to which changes are applied. If one of the changes is refused, the copy is
+/// dropped, so that none of them takes effect.
 pub(super) struct Draft<'a, 'tree> {
     registry: Registry<'tree>,
     plan: NextEpoch,
@@ -28,9 +29,9 @@ pub(super) struct Draft<'a, 'tree> {
     current: &'a Configuration,
     /// The proposal with enough approvals. None if a client revokes itself.
     proposal: Option<&'a ChangeProposal>,
-    /// The number that the changes get (GV-7).
+    /// The number under which these changes are recorded, if they succeed (GV-7).
     number: u64,
-    /// The clients that got keys.
+    /// The clients that these changes have added, or whose keys they have replaced.
     keyed: Vec<ClientId>,
     removed_parties: Vec<Name>,
 }
@@ -60,8 +61,8 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         self.proposal.is_some_and(|proposal| proposal.id.proposer == *name)
     }
 
-    /// Requires that the name is no party's, or the proposer's own (GV-5). That includes removed
-    /// parties.
+    /// Refuses the name of any current or former party other than the proposer, so that nobody can
+    /// install a key under another party's name (GV-5).
     fn require_own_name(&self, name: &Name, refusal: impl Into<CommandRefusal>) -> Outcome {
         ensure(self.is_proposer(name) || !entries::was_admin(&self.registry, name), refusal)
     }
@@ -83,8 +84,10 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             Change::Remove(replica) => self.plan.remove(replica.id, self.current),
             Change::Move(replica, address) => self.plan.move_member(replica.id, address),
             Change::SetParameters { to, .. } => {
-                // Only newer releases know what a later parameter means. They must refuse it at the
-                // same point as older ones, or a refusal of a later change could differ (EP-21).
+                // A parameter of a later protocol version cannot be set yet. Older releases don't
+                // know it, so newer ones must refuse it at this same point. Otherwise they might
+                // report another error from a later change in the proposal, and the replicas would
+                // diverge (EP-21).
                 let version = self.current.parameters.protocol_version;
                 ensure(to.exist_in(version), CommandRefusal::LaterParameter)?;
                 self.plan.set_parameters(*to);
@@ -131,8 +134,9 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         Ok(self.registry.set_policy(&protection)?)
     }
 
-    /// Whether a new party with this name would get the keys, the say or the output of another. A
-    /// restored cluster knows the parties before it only as owners and from policies.
+    /// Whether a new party with this name would inherit the clients or policy rights of another, or
+    /// be mistaken for another in output. We also search owners and policies, because a cluster
+    /// that was restored from a backup has no other record of the old cluster's parties.
     fn is_name_used(&self, name: &Name) -> bool {
         entries::was_admin(&self.registry, name)
             || name.as_str() == Owner::Nobody.to_string()
@@ -177,7 +181,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         self.registry.find(&name.to_blob()).ok_or(ClientRefusal::Unknown)
     }
 
-    /// Requires that the owner installs these keys.
+    /// Requires that the proposer owns the client, because only its owner may set a client's keys.
     fn require_owner(&self, request: &ClientRequest) -> Outcome {
         let is_owner = matches!(&request.owner, Owner::Party(party) if self.is_proposer(party));
         ensure(is_owner, CommandRefusal::NotOwner)
@@ -189,7 +193,9 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             ClientChange::Rotate { request, overlap } => {
                 self.require_owner(request)?;
                 let (client, record) = self.find(&request.name)?;
-                // A rotation that waits for approvals could undo a later one.
+                // A rotation must take effect at once, so its proposal must need no other approval.
+                // If it had to wait, it could be executed after a newer rotation, and undo that
+                // one.
                 let waits = !self.proposal.is_some_and(ChangeProposal::is_owners_decision);
                 ensure(record.owner == request.owner && !waits, CommandRefusal::NotOwner)?;
                 self.keyed.push(client);
@@ -217,7 +223,8 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         Ok(())
     }
 
-    /// Checks the result of all changes, and completes them. `plan` is the plan before them.
+    /// Checks the combined result of all changes, and applies their side effects, such as revoking
+    /// the clients of removed parties. `plan` is the plan for the next epoch before the changes.
     pub(super) fn finish(
         mut self,
         mut plan: NextEpoch,
@@ -233,8 +240,8 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         }
         let at = self.registry.moment();
         plan.adopt(self.plan.clone(), self.current, at.time)?;
-        // This comes last: it covers clients that the same changes added, and it is the expensive
-        // part.
+        // We revoke the clients of removed parties last, so that this includes clients that the
+        // same proposal has added, and because it is the expensive step.
         let also_revoked = self.revoke_orphans();
         ensure(self.registry.has_clients(), CommandRefusal::LastClient)?;
         let applied =

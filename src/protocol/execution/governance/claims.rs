@@ -1,9 +1,9 @@
 //! Refuses a proposal that misstates the state (GV-2).
 //!
-//! A proposal repeats the values that it replaces, so that an administrator without a connection
-//! can read it. Some of them also decide who must approve. A faulty proposer may state anything, so
-//! they are checked when the proposal is opened. Once is enough: if one of them changes later, the
-//! proposal is stale (GV-8).
+//! A proposal repeats the values that it replaces, so that an administrator who is offline can see
+//! what it does. Some of these values also decide who must approve. A faulty proposer may state
+//! anything, so we check the values when the proposal is opened. Once is enough, because the
+//! proposal becomes stale if one of them changes later (GV-8).
 
 use crate::next_epoch::NextEpoch;
 use quorate_core::name::Name;
@@ -17,7 +17,8 @@ pub(super) fn require_true(
     plan: &NextEpoch,
 ) -> Result<(), CommandRefusal> {
     for (index, change) in changes.iter().enumerate() {
-        // The second of two such changes would undo the first one, and not show that.
+        // If two changes replaced the same value, the second would silently undo the first, and
+        // approvers could be misled. So we refuse such a proposal.
         let is_repeated = changes[..index].iter().any(|earlier| replace_one_value(earlier, change));
         if is_repeated || !is_true(change, registry, plan)? {
             return Err(CommandRefusal::Misstated);
@@ -29,7 +30,7 @@ pub(super) fn require_true(
 fn replace_one_value(first: &Change, second: &Change) -> bool {
     match (first, second) {
         (Change::SetParameters { .. }, Change::SetParameters { .. }) => true,
-        // An operation makes at most one revision of the store.
+        // Each `AmendKeys` creates a revision of the store, and one operation may create only one.
         (Change::AmendKeys(_), Change::AmendKeys(_)) => true,
         (Change::SetPolicy { prefix, .. }, Change::SetPolicy { prefix: other, .. }) => {
             prefix == other
@@ -42,7 +43,8 @@ fn replace_one_value(first: &Change, second: &Change) -> bool {
     }
 }
 
-/// Fails if the change names a replica or client that does not exist.
+/// Whether the current values that a change states match the state. Fails if the change names a
+/// replica or client that does not exist.
 fn is_true(
     change: &Change,
     registry: &Registry<'_>,
@@ -67,7 +69,8 @@ fn is_true(
         Change::Client(ClientChange::Revoke { name, owner }) => {
             find_client(registry, name)?.owner == *owner
         }
-        // Keys change without proposals, so their holders are checked when it is executed.
+        // Ordinary writes can change which party holds a key, without making the proposal stale. So
+        // the stated holders are checked when the proposal is executed, and not here.
         Change::AmendKeys(_) => true,
         Change::Admit { replaces: None, .. }
         | Change::AddParty { replaces: None, .. }

@@ -8,7 +8,7 @@
 //! | `governance/changes` | the number of changes that needed enough administrators |
 //! | `governance/change/SLOT` | one of the last of these |
 //!
-//! The module `staleness` has two more.
+//! The module `staleness` describes two more entries.
 
 use bincode::{Decode, Encode};
 use quorate_core::name::Name;
@@ -24,20 +24,23 @@ const ADMINS: &str = "governance/admins";
 
 const CHANGES: &str = "governance/changes";
 
-/// The changes that the state keeps for replicas that skip them (GV-7).
+/// How many recent changes the state keeps, so that a replica that skips them in a state transfer
+/// can still log them (GV-7).
 const KEPT_CHANGES: u64 = 64;
 
-/// The agreed time that one proposal uses up (GV-6).
+/// The rate limit of proposals: an administrator may open one in each such span of agreed time
+/// (GV-6).
 const COST: Span = Span::seconds(1);
 
-/// How many of them an author may make together.
+/// How many proposals an administrator may open in a burst, before the rate limit applies.
 const BURST: u64 = 100;
 
 pub(super) fn decode<T: Wire>(value: &Blob) -> T {
     wire::decode(value, wire::MAX_BYTES).expect("only this module writes these entries")
 }
 
-/// Where entries are read: in the draft of a command, or in a state between two batches.
+/// A source of entries: either the registry that a command is changing, or a state between two
+/// batches.
 pub(super) trait Entries {
     fn entry(&self, name: &str) -> Option<Blob>;
 }
@@ -88,11 +91,13 @@ fn author_entry(name: &Name) -> String {
     format!("governance/author/{name}")
 }
 
-/// An administrator as a proposer.
+/// What the state records about each administrator's proposals: the next serial number, and the
+/// state of the rate limit.
 #[derive(Encode, Decode)]
 pub(super) struct Author {
     pub(super) next_serial: u64,
-    /// The agreed time that its changes have used up.
+    /// The agreed time at which this administrator's token bucket is full again. Each proposal
+    /// moves it ahead by `COST`.
     paid_until: Timestamp,
 }
 
@@ -107,7 +112,7 @@ impl Author {
         store(registry, &author_entry(admin), self);
     }
 
-    /// Counts one change against the rate limit (GV-6).
+    /// Counts one proposal against the rate limit (GV-6).
     pub(super) fn pay(&mut self, time: Timestamp) -> Result<(), CommandRefusal> {
         let paid_until = Timestamp(self.paid_until.max(time).0.saturating_add(COST.0));
         match paid_until.distance(time).0.saturating_sub(COST.times(BURST).0) {
@@ -140,7 +145,8 @@ impl StoredProposal {
     }
 }
 
-/// Follows a correction of the agreed time (TM-6).
+/// Moves the administrators' rate limits back by the same step as the agreed time, so that no wait
+/// gets longer (TM-6).
 pub(crate) fn set_time_back(registry: &mut Registry<'_>, step: Span) {
     registry.update_system(b"governance/author/", |value| {
         let author: Author = decode(value);
@@ -152,14 +158,15 @@ fn change_entry(index: u64) -> String {
     format!("governance/change/{}", index % KEPT_CHANGES)
 }
 
-/// Keeps a change in the place of the oldest one.
+/// Adds a change to the ring buffer of recent changes, overwriting the oldest one if it is full.
 pub(super) fn keep_change(registry: &mut Registry<'_>, record: &ChangeRecord) {
     let kept: u64 = load(registry, CHANGES).unwrap_or(0);
     store(registry, &change_entry(kept), record);
     store(registry, CHANGES, &(kept + 1));
 }
 
-/// The kept changes with a higher number, in order.
+/// Returns the recent changes that the state still has and whose number is above `number`, in
+/// order.
 pub fn changes_after(state: &State, number: u64) -> Vec<ChangeRecord> {
     let mut kept: Vec<ChangeRecord> = (0..KEPT_CHANGES)
         .filter_map(|slot| state.system(change_entry(slot).as_bytes()))

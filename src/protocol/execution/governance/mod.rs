@@ -36,7 +36,8 @@ use quorate_message::{
 };
 use quorate_state::{ClientRecord, Owner, Registry, State};
 
-/// Serial numbers that a proposal may skip (GV-3). Without a limit, one signature could use up all.
+/// How many serial numbers a proposal may skip (GV-3). Without a limit, a single proposal could use
+/// up all serial numbers of its proposer.
 const MAX_SKIPPED_SERIALS: u64 = 1_000;
 
 /// The proposals that wait for approvals at this time, with their votes.
@@ -62,7 +63,9 @@ fn find_proposal(
     id: &ProposalId,
     time: Timestamp,
 ) -> Option<StoredProposal> {
-    // After skipped serial numbers, a slot may still hold a proposal that is no longer listed.
+    // The state keeps the proposals with a proposer's latest serial numbers in a ring buffer. If
+    // the proposer has skipped numbers, an older proposal may not have been overwritten, so we hide
+    // it.
     let next_serial = Author::load(entries, &id.proposer).next_serial;
     if id.serial < next_serial.saturating_sub(KEPT_PROPOSALS) {
         return None;
@@ -126,8 +129,9 @@ impl Governance<'_, '_> {
         let stored = self.find(id).ok_or(CommandRefusal::NoProposal)?;
         let is_open = stored.status.is_open();
         let result = Ok(Response::Proposal(stored.signed, stored.status));
-        // The proposer chooses the size. A larger result would be replaced by a refusal of the
-        // service, which the client cannot tell from a broken cluster.
+        // A proposer can make its proposal too large for a result, so we return a specific error.
+        // Otherwise the result would be replaced by a generic refusal, which the client cannot tell
+        // from a broken cluster.
         let bytes = wire::encode(&result).len() as u64;
         let limit = self.current.parameters.result_bytes;
         if bytes > limit {
@@ -157,12 +161,14 @@ impl Governance<'_, '_> {
         find_proposal(self.registry, id, self.registry.moment().time)
     }
 
-    /// Uses up the proposal's serial number, and all lower ones of its proposer (GV-3).
+    /// Checks and stores a new proposal. This uses up its serial number, and all lower ones of its
+    /// proposer, so that the proposal cannot be replayed (GV-3).
     fn open(&mut self, signed: &SignedProposal) -> Result<StoredProposal, CommandRefusal> {
         let proposal = &signed.proposal;
         let time = self.registry.moment().time;
         staleness::require_fresh(self.registry, proposal).map_err(CommandRefusal::Stale)?;
-        // The votes were verified with the keys that the proposal itself lists.
+        // The votes were only verified against the keys that the proposal itself lists, so we must
+        // check that those are the keys of the current administrators.
         let admins = entries::admins(self.registry);
         if proposal.admins != admins {
             return Err(CommandRefusal::Misstated);
@@ -203,7 +209,8 @@ impl Governance<'_, '_> {
         submitter: &ClientRecord,
         key: PublicKey,
     ) -> Result<ProposalStanding, CommandRefusal> {
-        // Votes for other bytes under a used id fail at the serial number.
+        // A different proposal with the id of a stored one is treated as new. `open` then refuses
+        // it, because its serial number is used up.
         let known =
             self.find(&signed.proposal.id).filter(|known| known.signed.proposal == signed.proposal);
         let mut stored = known.map_or_else(|| self.open(&signed), Ok)?;
@@ -212,8 +219,10 @@ impl Governance<'_, '_> {
             let recorded: Vec<_> =
                 signed.votes.into_iter().filter(|vote| stored.signed.record(*vote)).collect();
             let approvers = stored.signed.voters(AdminVerdict::Approve);
-            // Votes are public. Others must not choose the moment at which a blocked proposal is
-            // executed.
+            // A proposal that had enough approvals but could not be applied may be retried. Votes
+            // are public, so anybody could resubmit them and choose when it takes effect. Old votes
+            // therefore cause a retry only if an approver's own client sends them, signing with its
+            // current key (GV-4).
             let is_retry = repeats_enough
                 && submitter.is_party_client()
                 && submitter.is_current_key(&key)
@@ -244,9 +253,10 @@ impl Governance<'_, '_> {
         let by = Approvers::Admins(proposal.id.clone(), approvers);
         match self.apply(proposal.changes.clone(), Some(proposal), by) {
             Ok(record) => {
-                // What a party decides alone must not push other changes out of the state (GV-7).
-                // Nor may it make proposals stale: it could escape each revocation by rotating a
-                // key (GV-8).
+                // A party can rotate or revoke its own clients without approval. Such changes stay
+                // out of the short list of recent changes, where they could push out all others
+                // (GV-7). They also make no proposal stale, or a party could escape every proposed
+                // revocation by rotating a key (GV-8).
                 if !proposal.is_owners_decision() {
                     entries::keep_change(self.registry, &record);
                     let changed = proposal.changes.iter().flat_map(Change::subjects);
@@ -259,7 +269,7 @@ impl Governance<'_, '_> {
         }
     }
 
-    /// The only change that needs no proposal (CM-6).
+    /// Lets a client revoke itself, which is the only change that needs no proposal (CM-6).
     fn revoke_sender(
         &mut self,
         name: Name,

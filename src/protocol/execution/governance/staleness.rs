@@ -1,10 +1,11 @@
 //! Makes an approval valid only for the state that its approver saw (GV-8).
 //!
-//! A comparison of values cannot do that: a policy that was lifted and set again looks as it did.
-//! So the state keeps a short log of *what* was changed. A proposal names the latest entry at
-//! the time at which it was written, its basis. It is stale as soon as a later entry has one of the
-//! subjects on which it depends. Nothing removes an entry that follows a known basis, so a stale
-//! proposal never becomes valid again.
+//! Comparing values is not enough, because a policy that was lifted and set again looks unchanged.
+//! So the state keeps a short log of *what* was changed, its **subjects**. Each proposal names its
+//! **basis**: the entry that was the latest when the proposal was written. The proposal is
+//! **stale** as soon as a later entry has a subject on which it depends. The log drops its oldest
+//! entries first, and a proposal whose basis is gone is stale too, so a stale proposal never
+//! becomes valid again.
 //!
 //! | name | value |
 //! | --- | --- |
@@ -52,8 +53,9 @@ pub fn basis_of(state: &State) -> Basis {
     latest(state)
 }
 
-/// Makes all proposals so far stale that depend on one of these subjects, also those that were
-/// never opened. `chain` is the hash chain up to the current batch.
+/// Records that these subjects have changed. Every earlier proposal that depends on one of them
+/// becomes stale, even if it has not been submitted yet. `chain` is the hash chain up to the
+/// current batch.
 pub(crate) fn record(registry: &mut Registry<'_>, chain: Digest, changed: List<Subject>) {
     let position = latest(registry).position + 1;
     append(registry, &Entry { basis: Basis { position, chain }, changed });

@@ -19,9 +19,9 @@ const MAX_DURATION: Span = Span::seconds(366 * 24 * 60 * 60);
 #[derive(Clone, Copy, Debug)]
 pub struct Parameter {
     pub name: &'static str,
-    /// Its meaning, in one line.
+    /// A one-line description of the parameter.
     pub about: &'static str,
-    /// The first protocol version that has it.
+    /// The first protocol version that has this parameter.
     pub(super) since: u16,
     pub(super) field: fn(&mut Parameters) -> Field<'_>,
 }
@@ -119,13 +119,14 @@ impl Parameter {
 }
 
 impl Parameters {
-    /// Whether a protocol version has all parameters that are set. This is also false for one that
-    /// this release does not know.
+    /// Whether every parameter that is set exists in this protocol version. The result is also
+    /// false if a parameter is set that this release does not know.
     pub fn exist_in(self, version: u16) -> bool {
         self.added_after(version) == AddedParameters::default()
     }
 
-    /// The added parameters, with 0 for those that this release knows in a protocol version.
+    /// Returns the slots for added parameters, after zeroing those that this release knows to exist
+    /// in `version`. Any value that remains belongs to a later version.
     fn added_after(self, version: u16) -> AddedParameters {
         let mut others = self;
         for parameter in Parameter::of_version(version) {
@@ -134,7 +135,8 @@ impl Parameters {
         others.added
     }
 
-    /// The names and values of their protocol version, in the order of their declaration.
+    /// The names and values of the parameters that exist in `self.protocol_version`, in the order
+    /// of their declaration.
     pub fn values(self) -> impl Iterator<Item = (&'static str, ParameterValue)> {
         Parameter::of_version(self.protocol_version)
             .map(move |parameter| (parameter.name, parameter.get(self)))
@@ -154,7 +156,8 @@ impl Parameters {
             from: parameter.get(self),
             to: parameter.get(next),
         });
-        // An approver with an older release must not sign a change that it cannot see.
+        // We also list changes to parameters that this release does not know. Otherwise an
+        // administrator with an older release could approve a change without seeing it.
         let unknown = |parameters: Parameters| parameters.added_after(version::LATEST);
         let unknown =
             unknown(self).into_iter().zip(unknown(next)).map(|(from, to)| ParameterChange {
@@ -202,7 +205,8 @@ impl fmt::Display for ParameterChange {
     }
 }
 
-/// An object of numbers. A duration appears as `NAME_ms`.
+/// Serializes the parameters as a map from names to numbers. A duration is given in milliseconds,
+/// under the name `NAME_ms`.
 impl Serialize for Parameters {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.values().map(|(name, value)| match value {

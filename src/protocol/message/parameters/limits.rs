@@ -8,7 +8,8 @@ use quorate_core::wire;
 use quorate_state::REPLY_OVERHEAD;
 use quorate_state::work::CAP;
 
-/// All other requests wait for an operation, and must stay well below the timeout of a client.
+/// The upper limit for `operation_work`. While one operation executes, all other requests wait, and
+/// that wait must stay well below a client's timeout.
 const MAX_OPERATION_WORK: Span = Span::seconds(10);
 
 /// Maximum bytes of a new-view. Evidence with two of them must fit into one message.
@@ -17,7 +18,8 @@ const MAX_NEW_VIEW_BYTES: u64 = (wire::MAX_BYTES as u64 - (64 << 10)) / 2;
 /// Approximate size of a part of the state in bytes. A single large value may exceed it.
 pub const PART_BYTES: u64 = 256 << 10;
 
-/// Bytes reserved for all fields of a message but the largest.
+/// An allowance for all the small fields of a message, which is added to the size of its largest
+/// field.
 const SLACK_BYTES: u64 = 64 << 10;
 
 /// Bytes of an encoded replica ID.
@@ -49,7 +51,8 @@ impl Parameters {
         view_changes.saturating_add(rest)
     }
 
-    /// Maximum bytes of evidence, which two conflicting new-views reach.
+    /// The maximum size of evidence against a replica. The largest evidence consists of two
+    /// conflicting new-views.
     pub fn max_evidence_bytes(&self, committee: Committee) -> u64 {
         self.max_new_view_bytes(committee).saturating_mul(2).saturating_add(SLACK_BYTES)
     }
@@ -82,8 +85,8 @@ impl Parameters {
         version::SUPPORTED.contains(&self.protocol_version)
     }
 
-    /// Whether these may follow the parameters of the epoch before. All requests and results that
-    /// were allowed must stay allowed, because clients rely on these limits.
+    /// Whether these parameters may replace those of the previous epoch. Clients rely on the limits
+    /// for requests and results, so those limits may grow but never shrink.
     pub fn may_follow(&self, before: &Parameters) -> bool {
         self.protocol_version >= before.protocol_version
             && self.bundle_operations >= before.bundle_operations
@@ -102,9 +105,11 @@ impl Parameters {
                 self.window >= self.checkpoint_interval.saturating_mul(2),
                 "the window must be at least two checkpoint intervals",
             ),
-            // A view change verifies a certificate for each number of the window.
+            // The window is capped because a view change may have to verify a certificate for every
+            // sequence number in it.
             (self.window <= 4_096, "the window must be at most 4096"),
-            // A cluster can never lower the next two again, so a huge value would be permanent.
+            // A cluster can never lower `client_window` or `client_sessions`, so a huge value that
+            // was set by mistake would be permanent.
             (self.client_window <= 1 << 20, "the client window must be at most 1048576"),
             (
                 (1..=1 << 16).contains(&self.client_sessions),
@@ -139,7 +144,8 @@ impl Parameters {
                 (1..=100).contains(&self.party_percent),
                 "the share of a party must be 1 to 100 percent",
             ),
-            // Otherwise, backups would accept no batch, and no command could undo it.
+            // With a tiny tolerance, backups would reject the time of every batch. The cluster
+            // could then not even order the command that corrects this parameter.
             (
                 self.time_tolerance >= Span::milliseconds(100),
                 "the time tolerance must be at least 100 ms",
@@ -156,7 +162,7 @@ impl Parameters {
 mod tests {
     use super::*;
 
-    /// Fault D3.
+    /// Extreme values must be refused without causing a panic (fault D3).
     #[test]
     fn absurd_parameters_are_refused_without_overflow() {
         let absurd: [fn(&mut Parameters); 12] = [

@@ -43,7 +43,8 @@ macro_rules! parameters {
 }
 
 impl Parameter {
-    /// The parameters that later protocol versions have added, each in a place of its own (EP-21).
+    /// The parameters that later protocol versions have added. Each is stored in its own reserved
+    /// slot of `AddedParameters`, so that all releases encode the parameters alike (EP-21).
     const ADDED: &[Parameter] = &[];
 
     /// The parameters of all versions that this process supports.
@@ -57,8 +58,8 @@ impl Parameter {
     }
 }
 
-// This is the order of the encoding, on which every cluster's id depends. So this list is closed:
-// a new parameter belongs to `Parameter::ADDED`.
+// The parameters are encoded in this order, and every cluster's id is a hash of that encoding. The
+// list must therefore never change: add any new parameter to `Parameter::ADDED` instead.
 parameters! {
     /// Version of messages, rules and the state. A binary may support several.
     protocol_version: Version(u16) = version::LATEST,

@@ -10,14 +10,16 @@ use quorate_message::{ActiveEpoch, NextKey, PeerMessage, Signed, Verified};
 /// What this replica remembers about the announcements of its key.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Announcements {
-    /// When this replica may repeat its own.
+    /// The earliest time at which this replica sends its announcement again.
     due: Instant,
-    /// The last key by which someone else has replaced this replica's voting key.
+    /// The last voting key that an epoch listed for this replica although someone else had
+    /// announced it.
     foreign: Option<PublicKey>,
 }
 
 impl Epochs {
-    /// Returns the key that this replica must replace by an announcement now, if any (EP-3, EP-20).
+    /// If this replica must announce a new voting key now, returns the key that is currently
+    /// planned for it in the next epoch, which the announcement replaces (EP-3, EP-20).
     fn key_to_replace(&self, replica: &Observation<'_>) -> Option<PublicKey> {
         // An announcement names the key that it replaces, so that no peer can replay an old one.
         // While we fetch a state, we do not know that key.
@@ -30,11 +32,13 @@ impl Epochs {
             return None;
         }
         let is_owed = if replica.awaits_next_epoch {
-            // A replica that joins first writes a state, which takes long. Its announcement ends
-            // the epoch, and the next one may need its vote immediately.
+            // A joining replica announces its key only after it has saved a state, which takes
+            // long. Its announcement ends the epoch, and the next epoch may need its vote
+            // immediately.
             replica.epoch.committee().has(replica.id) || replica.states.has_any_state_saved()
         } else {
-            // We wait for the first checkpoint, so that an idle cluster stays idle.
+            // Announcements have to be ordered, and an idle cluster should stay idle. So we
+            // announce only after the epoch's first checkpoint, or when the epoch is ending.
             let interval = replica.epoch.parameters.checkpoint_interval;
             let is_in_use = replica.executed >= replica.epoch.start().plus(interval);
             !plan.has_announced(replica.id) && (is_in_use || plan.is_ending())
@@ -47,8 +51,9 @@ impl Epochs {
         self.key_to_replace(replica).map(|_| self.announcements.due)
     }
 
-    /// Announces the next key to all replicas, until the announcement was executed. Returns it, so
-    /// that this replica has it ordered like those of others.
+    /// Sends the announcement of the next key to all replicas, and repeats it until it has been
+    /// executed. Also returns the announcement, so that the caller can add it to this replica's own
+    /// pool.
     pub(crate) fn tick_announcement(
         &mut self,
         replica: &Observation<'_>,
@@ -75,7 +80,8 @@ impl Epochs {
         self.foreign_announcement(replica).or(self.announcements.foreign)
     }
 
-    /// The key that the state plans for this replica, if this replica did not announce it.
+    /// The key that the replicated state lists for this replica in the next epoch, if someone else
+    /// has announced that key.
     fn foreign_announcement(&self, replica: &Observation<'_>) -> Option<PublicKey> {
         // A replica that has lost its disk has forgotten which keys it announced, so it would take
         // its own for a thief's. And a diverged state may plan a key that nobody announced.
@@ -89,7 +95,8 @@ impl Epochs {
         plan.key_of(replica.id).filter(|key| *key != self.voting_keys.next_key())
     }
 
-    /// Remembers the key that a new epoch lists for this replica, which does not have its secret.
+    /// Remembers the voting key that a new epoch lists for this replica. The caller has found that
+    /// this replica lacks the key's secret, so someone else must have announced it.
     pub(super) fn note_foreign_key(&mut self, epoch: &ActiveEpoch) {
         let identity = self.voting_keys.identity();
         if let Some(own) = epoch.member(self.id).filter(|member| member.identity == identity) {

@@ -1,4 +1,5 @@
-//! What a start finds on the disk, and why it may refuse that.
+//! The data that a replica reads from its disk at startup, its verification, and the errors that
+//! keep the replica from starting.
 
 use super::voting_keys::StoredKeys;
 use crate::{Record, VerifiedRecord};
@@ -16,11 +17,11 @@ use std::sync::Arc;
 pub struct RawDisk {
     /// The records of the log that are not obsolete, in order.
     pub records: Vec<Record>,
-    /// None until the first start has stored them.
+    /// The voting keys. `None` until the replica's first start has stored them.
     pub keys: Option<StoredKeys>,
     /// The epoch proofs, from the first on.
     pub epoch_proofs: Vec<EpochProof>,
-    /// The saved states, from the one at which the log's batches begin.
+    /// The saved states, beginning with the one from which the log's batches can be replayed.
     pub states: BTreeMap<Seq, Tree>,
 }
 
@@ -47,7 +48,7 @@ impl DiskContents {
         })
     }
 
-    /// The same for a host that spreads [`VerifiedRecord::verify`] over several threads.
+    /// Like `verify`, for a host that spreads [`VerifiedRecord::verify`] over several threads.
     pub fn verify_with<S: Scheme>(
         genesis: Arc<VerifiedGenesis>,
         disk: RawDisk,
@@ -70,8 +71,9 @@ impl DiskContents {
         }
         let epoch = chain.last().map_or(first, |last| Arc::clone(&last.epoch));
 
-        // If damage has taken the compaction that began this epoch, the log still shows batches of
-        // the previous one (ST-11).
+        // If disk damage has destroyed the compaction that began this epoch, the log still contains
+        // batches of the previous epoch. We drop them, because their certificates are not valid in
+        // this one (ST-11).
         records.retain(|record| !matches!(record, Record::Decided(certificate, _) if certificate.seq() <= epoch.start()));
         let verified = verify_all(&verifier_for(&epoch), records).into_iter().enumerate();
         let records = verified
@@ -81,8 +83,10 @@ impl DiskContents {
         Ok(DiskContents { epoch, records, keys, epoch_proofs, states, base: None })
     }
 
-    /// The origin of a restored cluster, if the disk has no state to continue from (RS-6), or
-    /// one that a start must compute again, because nothing is certified yet (CP-10).
+    /// In a cluster that was restored from a snapshot, returns its origin if the caller must load
+    /// the restored state (the base). That is so if the disk has no saved state to continue from
+    /// (RS-6), or if no checkpoint is certified yet, so that the saved state has to be computed
+    /// again (CP-10).
     pub fn wanted_base(&self) -> Option<&Origin> {
         let is_certificate = |record: &VerifiedRecord| {
             matches!(record, VerifiedRecord::Agreement(quorate_pbft::Record::Stable(_), _))
@@ -92,7 +96,7 @@ impl DiskContents {
         self.epoch.genesis().origin.as_ref().filter(|_| self.states.is_empty() || !has_certificate)
     }
 
-    /// Adds the base that [`DiskContents::wanted_base`] names.
+    /// Adds the restored state that [`DiskContents::wanted_base`] has asked for.
     pub fn set_base(&mut self, base: Base) {
         self.base = Some(base);
     }
@@ -136,16 +140,17 @@ pub enum StartError {
     /// The saved state cannot be read.
     #[error("the saved state cannot be read ({0}): {RECOVER}")]
     State(#[from] RestoreStateError),
-    /// A restored cluster has no checkpoint yet, and the replica has no base.
+    /// The cluster was restored from a snapshot and has no checkpoint yet, but this replica lacks
+    /// the file with the restored state.
     #[error(
         "this cluster starts from a restored state, but base.state is missing: put the file that \
          'quorate snapshot restore' wrote beside this replica's cluster.toml"
     )]
     NoBase,
-    /// The genesis does not fit its base.
+    /// The clients in the cluster file conflict with those in the restored state.
     #[error("the cluster file does not fit base.state: {0}")]
     Base(#[from] ClientConflict),
-    /// The saved state belongs to another number.
+    /// A saved state is for another sequence number than the one under which it was saved.
     #[error(
         "the file for the state of batch {expected} holds that of batch {found}: it is damaged; \
          {RECOVER}"

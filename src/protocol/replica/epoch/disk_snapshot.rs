@@ -17,11 +17,11 @@ pub struct DiskSnapshot {
     state: Option<(CheckpointCertificate, Tree)>,
     /// The latest checkpoint that has a certificate.
     certified: Seq,
-    /// The decided batch for each number, or else the prepared one.
+    /// For each sequence number, the decided batch, or the prepared batch if no decision is known.
     batches: BTreeMap<Seq, LedgerRecord>,
 }
 
-/// Why a disk gives no snapshot.
+/// The reason why no snapshot can be made from a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DiskError {
     #[error("the proof of its epoch is missing")]
@@ -35,8 +35,9 @@ impl DiskSnapshot {
     /// batches, and for each other number above that state the prepared batch of the highest view
     /// (VC-5).
     ///
-    /// `log` is what a start would get, and `archive` what the log has besides.
-    /// `foreign_proofs` are the epoch proofs of another disk. They may certify a later state.
+    /// `log` holds the records that a restart would read, and `archive` the older records that are
+    /// still on disk. `foreign_proofs` are the epoch proofs from another replica's disk, which may
+    /// certify a later state.
     pub fn new(
         log: Vec<Record>,
         epoch_proofs: Vec<EpochProof>,
@@ -81,7 +82,8 @@ impl DiskSnapshot {
             Some((certificate, tree.clone()))
         });
         let stable = state.as_ref().map_or(Seq::GENESIS, |(certificate, _)| certificate.seq());
-        // Of the certificates for one number, the last one stays.
+        // We sort by view, so that the map below keeps the certificate of the highest view for each
+        // number.
         all_prepared.sort_by_key(PreparedCertificate::view);
         let open = all_prepared.into_iter().filter(|certificate| {
             certificate.seq() > stable && !records.contains_key(&certificate.seq())
@@ -99,7 +101,7 @@ impl DiskSnapshot {
         Ok(DiskSnapshot { epoch_proofs, state, certified, batches: records })
     }
 
-    /// The checkpoint of the state; 0 without one.
+    /// The sequence number of the snapshot's state, or 0 if the snapshot has no state.
     pub fn stable(&self) -> Seq {
         self.state.as_ref().map_or(Seq::GENESIS, |(certificate, _)| certificate.seq())
     }
@@ -109,8 +111,8 @@ impl DiskSnapshot {
         self.epoch_proofs.len()
     }
 
-    /// Whether the disk cannot reproduce its stable state: data is lost, or the replica was still
-    /// fetching it (EP-8).
+    /// Whether the saved state and the decided batches do not reach the latest certified
+    /// checkpoint. Either data has been lost, or the replica was still fetching that state (EP-8).
     pub fn lacks_state(&self) -> bool {
         let is_decided =
             |seq| matches!(self.batches.get(&Seq(seq)), Some(LedgerRecord::Decided(..)));

@@ -1,17 +1,18 @@
 //! Replaces epoch proofs that the disk has lost, before the replica starts (ST-12).
 //!
-//! Without them, the replica does not know the keys of its epoch, and cannot even verify its log.
-//! To start in an earlier epoch instead would be fatal: it would reach its own epoch again, with
-//! the same key and without its votes.
+//! Without the proofs, the replica does not know the keys of its epoch, and cannot even verify its
+//! log. Starting in an earlier epoch instead would be unsafe: the replica would reach its own epoch
+//! again with the same key but without its votes, and could then contradict them.
 
 use crate::{RawDisk, Record, StartError};
 use quorate_core::types::{Digest, Epoch};
 use quorate_message::{ActiveEpoch, EpochProof, VerifiedEpochProof, VerifiedGenesis};
 use std::sync::Arc;
 
-/// A chain of epoch proofs on its way to the epoch of the log.
+/// A chain of epoch proofs that is being rebuilt, from the first epoch up to the epoch of the log.
 ///
-/// Only its end shows whether a source has lied, so each source needs a clone of its own.
+/// A forged chain is only detected at its last proof. So the caller must extend a separate clone
+/// for each source, or one lying source would spoil the chain for all.
 #[derive(Clone)]
 pub struct LostProofs {
     chain: Vec<EpochProof>,
@@ -21,7 +22,8 @@ pub struct LostProofs {
 }
 
 impl LostProofs {
-    /// Begins with the proofs of the cluster file. None if the disk has all that its log needs.
+    /// Starts a chain with the proofs in the cluster file. Returns `None` if the disk already has
+    /// all the proofs that its log needs.
     pub fn of(
         disk: &RawDisk,
         genesis: &Arc<VerifiedGenesis>,
@@ -35,15 +37,17 @@ impl LostProofs {
         lost.extend(genesis.proven_epochs()).map(Some).ok_or(StartError::OtherEpochs)
     }
 
-    /// The epoch whose successors are missing, if any are.
+    /// Returns the last epoch that the chain has reached, or `None` if the chain is complete.
     pub fn missing_after(&self) -> Option<&Arc<ActiveEpoch>> {
         Some(&self.reached).filter(|reached| reached.number() < self.wanted)
     }
 
-    /// Adds proofs that follow that epoch. Returns nothing if they lead to another state than the
-    /// log names: former members may have kept their keys, and signed a second history.
+    /// Appends proofs to the chain. Returns `None` if they reach the log's epoch with a different
+    /// first state than the log has recorded. That can happen if former members have kept their
+    /// keys, and signed a second history.
     pub fn extend(mut self, proofs: Vec<VerifiedEpochProof>) -> Option<LostProofs> {
-        // We begin any later epoch in the usual way, after the start.
+        // We ignore proofs beyond the epoch of the log. The replica will begin those epochs in the
+        // usual way once it has started.
         let missing = self.wanted.0 - self.reached.number().0;
         for VerifiedEpochProof { epoch_proof, epoch } in proofs.into_iter().take(missing as usize) {
             assert_eq!(epoch.previous, self.reached.id(), "the proofs were verified from here on");
@@ -57,7 +61,7 @@ impl LostProofs {
         Some(self)
     }
 
-    /// Completes the contents of the disk. Returns the added proofs, which the caller writes.
+    /// Adds the missing proofs to `disk`, and returns them so that the caller can write them.
     pub fn put_back(self, disk: &mut RawDisk) -> Vec<(Epoch, EpochProof)> {
         assert!(self.missing_after().is_none(), "only a complete chain can be trusted");
         let added = Vec::from_iter((1..).map(Epoch).zip(self.chain).skip(disk.epoch_proofs.len()));

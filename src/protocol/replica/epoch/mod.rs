@@ -7,10 +7,10 @@
 //! # A restart
 //!
 //! A replica logs each vote before the vote leaves ([`crate::effects`]). At a start, it reads the
-//! log into its vote guard, so it is in the same view and refuses the same votes as before
-//! ([`restart`]). Pre-prepares and prepares may leave earlier, under a logged
-//! reservation. After a crash, the replica casts neither of
-//! them anew in the reserved range.
+//! log into its vote guard, the component that refuses to sign conflicting votes. So it is in the
+//! same view and refuses the same votes as before ([`restart`]). Pre-prepares and prepares may
+//! leave before they are on disk, if the replica has logged a reservation for a range of numbers.
+//! After a crash, it casts no new vote of these two kinds in the reserved range.
 //!
 //! That is enough as long as the disk keeps what it has synced. But an operator may put back an old
 //! copy. So before it votes, the replica sends a **start query**, and its peers show it its own
@@ -108,7 +108,8 @@ pub enum Participation {
         answered: BTreeSet<ReplicaId>,
         /// When the query is repeated.
         retry_at: Instant,
-        /// The peers that this replica queried again because their own query came later.
+        /// The peers to which this replica has repeated its query on receiving theirs. They may
+        /// have dropped the first one while they were still in the previous epoch.
         asked_again: BTreeSet<ReplicaId>,
     },
     /// The replica lacks the voting key that the epoch lists: it lost its disk, or is about to
@@ -120,7 +121,8 @@ pub enum Participation {
     Halted,
 }
 
-/// The epochs so far, and this replica's right to vote in the current one.
+/// The proofs of all epochs so far, this replica's keys, and whether it may vote in the current
+/// epoch.
 pub(crate) struct Epochs {
     id: ReplicaId,
     /// The epoch proofs from the first epoch to the current one.
@@ -156,13 +158,15 @@ impl Epochs {
         let mut voting_keys =
             VotingKeys::new(current, next, random, options.create_signer, options.identity);
         if stored_in < epoch.number() {
-            // A crash came between the first record of this epoch and its keys (EP-2).
+            // We crashed after logging the first record of this epoch, but before storing its keys.
+            // So we rotate the keys now (EP-2).
             voting_keys.begin_epoch(epoch.voting_key(id));
         } else {
             voting_keys.adopt_listed_key(epoch.voting_key(id));
         }
 
-        // A key that we have just drawn must be on disk before we announce it.
+        // A newly generated key must be on disk before we announce it. Otherwise a crash could
+        // leave the cluster listing a key whose secret is lost.
         let to_store = voting_keys.stored(epoch.number());
         if keys.as_ref() != Some(&to_store) {
             out.store_keys(to_store);
@@ -181,8 +185,8 @@ impl Epochs {
         (epochs, agreement)
     }
 
-    /// Moves on to the last of these epochs, and returns its agreement. That has the key which the
-    /// epoch lists, if this replica has it.
+    /// Moves on to the last of these epochs, and returns a new agreement for it. The agreement can
+    /// sign votes only if this replica has the voting key that the epoch lists.
     pub(crate) fn begin(
         &mut self,
         later: &[VerifiedEpochProof],
@@ -191,7 +195,8 @@ impl Epochs {
         out: &mut Effects,
     ) -> Agreement {
         for VerifiedEpochProof { epoch_proof, epoch } in later {
-            // A second beginning of an epoch would give us an empty vote guard for the same key.
+            // If we began the same epoch twice, we would forget our votes in it but keep the key,
+            // and could then sign conflicting votes.
             let next = Epoch(self.proofs.len() as u64).next();
             assert_eq!(epoch.number(), next, "each epoch begins once, and in order");
             out.add_epoch_proof(epoch.number(), Arc::clone(epoch_proof));
@@ -208,8 +213,9 @@ impl Epochs {
         // This erases all keys that are no longer listed (EP-2).
         out.store_keys(self.voting_keys.stored(epoch.number()));
 
-        // An old copy of our disk can reach this epoch with the same key, by the epoch proofs. So
-        // we send a start query here, too, in case we have voted in this epoch before (ST-4).
+        // A replica that was restored from an old copy of its disk can follow the epoch proofs into
+        // this epoch with the right key, although it has voted here before. So we send a start
+        // query at each new epoch, too, to ask the peers for such votes (ST-4).
         self.start_nonce = derive_nonce(self.start_nonce, epoch.number());
         self.begin_start_query(now, out);
         Agreement::new(self.agreement_options(epoch, settings))
@@ -253,7 +259,7 @@ impl Epochs {
         self.participation == Participation::AwaitingNextEpoch
     }
 
-    /// Whether this replica has left, and may stop.
+    /// Whether this replica has been removed from the cluster, and may shut down.
     ///
     /// It stays until a quorum of the new members has signed a checkpoint. Before that, they may
     /// still need the state or the epoch proof from it (EP-13).
@@ -267,8 +273,8 @@ impl Epochs {
 }
 
 impl Replica {
-    /// Hands out the voting key without its guard, so that a host can make this replica byzantine
-    /// in a test. A lint forbids all crates of the protocol to call this.
+    /// Returns a signer that bypasses the checks against conflicting votes, so that a host can make
+    /// this replica Byzantine in a test. A lint forbids the protocol's crates to call this.
     pub fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
         self.epochs.voting_keys.signer()
     }

@@ -1,9 +1,9 @@
 //! The start query: what a replica asks its peers before it votes (ST-4, ST-5).
 //!
-//! It does so at each start, and at the beginning of each epoch. The answers serve two purposes.
-//! They show this replica's own latest signatures, so that it notices a disk that has lost data.
-//! And they show the highest batches that may have been decided, so that it answers no read from an
-//! older state (RD-4).
+//! A replica sends the query at each start, and at the beginning of each epoch. The answers serve
+//! two purposes. They show this replica's own latest signatures, so that it notices if its disk has
+//! lost data. They also show the highest batches that may have been decided, so that it answers no
+//! read from an older state (RD-4).
 
 use super::Epochs;
 use crate::observation::Observation;
@@ -59,7 +59,8 @@ impl Epochs {
         }
     }
 
-    /// Rejects an answer to an earlier start, which would not show what we have signed since.
+    /// Rejects an answer unless it has the nonce of the current start query. An answer to an
+    /// earlier query would not show what we have signed since then.
     pub(crate) fn require_open_query(&self, answered: Nonce) -> Result<(), Reject> {
         match self.participation {
             Participation::Starting { nonce, .. } if nonce == answered => Ok(()),
@@ -67,7 +68,8 @@ impl Epochs {
         }
     }
 
-    /// Counts an answer that fits this replica's log. Returns whether it is the peer's first one.
+    /// Counts a start answer that the caller has found consistent with this replica's log. Returns
+    /// whether it is the first answer from that peer.
     pub(crate) fn count_start_answer(
         &mut self,
         from: ReplicaId,
@@ -90,8 +92,8 @@ impl Epochs {
             return false;
         }
 
-        // Only the state tells whether the epoch ends within our window. Without it, we could vote
-        // on numbers that belong to the next epoch (EP-16).
+        // We learn where the epoch ends only from the state. If we voted before we have the stable
+        // state, we could vote on numbers that belong to the next epoch (EP-16).
         if !replica.states.is_stable_state_durable() {
             return false;
         }

@@ -1,8 +1,9 @@
 //! The voting keys of a replica: that of this epoch, and that of the next one (EP-2).
 //!
-//! Their secrets are in a file that is bound to the log, so a lost log takes the key with it
-//! (ST-8). The key for the next epoch is stored long before it is announced. So no crash can make
-//! the cluster list a key whose secret is gone.
+//! Their secrets are in a file that is only valid together with the log, so a replica that loses
+//! its logged votes also loses the key with which it could contradict them (ST-8). The key for the
+//! next epoch is stored long before it is announced, so no crash can make the cluster list a key
+//! whose secret is gone.
 //!
 //! Only `epoch` can get a signer or a secret from here. It passes the signer to the agreement.
 //! Those who need the key for something else get a [`ReceiptSigner`], which cannot sign votes.
@@ -28,7 +29,8 @@ pub struct StoredKeys {
 
 /// Signs statements to clients with the voting key, on any thread.
 ///
-/// No two of them can conflict, so they need no guard.
+/// Unlike votes, two such statements can never conflict, so they need not pass the vote guard,
+/// which prevents conflicting signatures.
 pub(crate) struct ReceiptSigner {
     domain: SigningDomain,
     signer: Arc<dyn Signer>,
@@ -53,14 +55,15 @@ pub(crate) struct VotingKeys {
     next_secret: VotingSecret,
     random: RandomBytes,
     create: SignerFactory,
-    /// The identity key. It signs what a replica must be able to say without a voting key.
+    /// The replica's long-term identity key. It signs the messages that a replica must be able to
+    /// send even without a voting key: announcements of keys, and timer reports.
     identity: PublicKey,
     identity_signer: Arc<dyn Signer>,
 }
 
 impl VotingKeys {
-    /// A founder's first key enters as the next key, and [`VotingKeys::adopt_listed_key`] then
-    /// makes it the current one.
+    /// A founding member passes its first key as `next_secret`, and
+    /// [`VotingKeys::adopt_listed_key`] then makes that key the current one.
     pub(super) fn new(
         current: Option<VotingSecret>,
         next_secret: VotingSecret,
@@ -84,8 +87,9 @@ impl VotingKeys {
     /// Moves on to an epoch that lists this key for the replica. See
     /// [`VotingKeys::adopt_listed_key`].
     pub(super) fn begin_epoch(&mut self, listed: Option<PublicKey>) {
-        // The epoch does not use the key that we had ready. We do not keep it for a later one, or
-        // an old copy of the disk would have the key of that epoch, but none of its votes.
+        // If the new epoch does not list the key that we had prepared, we discard that key instead
+        // of keeping it for a later epoch. Otherwise an old copy of our disk would hold the key of
+        // that later epoch, but none of our votes in it.
         if listed != Some(self.next_key) {
             self.replace_next();
         }
@@ -120,7 +124,7 @@ impl VotingKeys {
         }
     }
 
-    /// Draws a new key for the next epoch. Returns the secret of the one that it replaces.
+    /// Generates a new key for the next epoch, and returns the secret of the key that it replaces.
     fn replace_next(&mut self) -> VotingSecret {
         let secret = self.next_secret.next(&(self.random)());
         (self.next_key, _) = secret.signer(self.create);

@@ -12,15 +12,16 @@ use quorate_message::Parameters;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-/// Range for the number of items that are enough for a batch. Within it, half of the expected
-/// clients are enough: one batch can fill up while another is agreed on.
+/// A batch is proposed without delay once it has as many items as half of the expected clients,
+/// clamped to this range. Half is enough, because the other clients can fill the next batch while
+/// this one is being agreed on.
 const ENOUGH_ITEMS: RangeInclusive<usize> = 64..=256;
 
-/// Bytes that are enough for a batch.
+/// A batch with this many bytes is proposed without delay.
 const ENOUGH_BYTES: usize = 64 << 10;
 
-/// In a distant cluster, one small batch may be in progress for each such part of the time that
-/// agreement takes.
+/// If the replicas are far apart, the primary may have more small batches in progress: one for each
+/// interval of this length in the time that agreement takes.
 const SMALL_BATCH_INTERVAL: Span = Span::milliseconds(5);
 
 /// Maximum items in a batch, and maximum bytes of all items together.
@@ -39,15 +40,16 @@ pub(super) struct BatchingDelay {
     expected_clients: usize,
     /// When the current delay began.
     since: Option<Instant>,
-    /// The shortest time from an own proposal to its execution. Unlike an average, it does not grow
-    /// with the load.
+    /// The shortest time that a batch of this primary has taken from its proposal to its execution.
+    /// Unlike an average, the minimum does not grow with the load.
     min_agreement: Option<Span>,
 }
 
 impl BatchingDelay {
     /// Counts the clients that will probably send a request soon, after a batch was executed.
     ///
-    /// Expects the requesters in the pool, and the served clients that are not in it.
+    /// These are the clients that the batch has just served, and the requesters that have an item
+    /// in the pool and are not held back.
     pub(super) fn count_expected_clients(&mut self, executed: &[ExecutedItem], pool: &Pool) {
         let served: BTreeSet<Requester> =
             executed.iter().map(|item| requester_of(item.key)).collect();
@@ -56,7 +58,8 @@ impl BatchingDelay {
             pool.unheld_requesters() + clients.filter(|client| !pool.has_item_of(*client)).count();
     }
 
-    /// Measures the batch that was just executed, if this replica is the primary.
+    /// Measures how long the batch that was just executed took since its proposal, if this replica
+    /// is the primary.
     pub(super) fn measure_agreement(&mut self, replica: &Observation<'_>) {
         let accepted_at =
             replica.proposals.accepted_at(replica.executed).filter(|_| replica.views.is_primary());
@@ -99,7 +102,8 @@ impl BatchingDelay {
         self.deadline(seq, pool, agreement_time, replica).is_some_and(|due| replica.now < due)
     }
 
-    /// Returns when the delayed requests are proposed for this number at the latest.
+    /// Returns the time at which the delay ends, and the waiting requests are proposed for `seq`
+    /// even if no more have arrived.
     pub(super) fn deadline(
         &self,
         seq: Seq,
@@ -115,12 +119,13 @@ impl BatchingDelay {
 
     /// Whether few enough batches are in progress that this one may be small.
     ///
-    /// Batches that wait for the network cost no CPU time, so a distant cluster allows more of
-    /// them.
+    /// A batch that is waiting for the network costs no CPU time, so more small batches are allowed
+    /// if the replicas are far apart.
     fn allows_small_batch(&self, seq: Seq, pool: &Pool, replica: &Observation<'_>) -> bool {
         let for_distance = self.min_agreement.map_or(0, |time| time.0 / SMALL_BATCH_INTERVAL.0);
-        // If the small requests waited for a full window to empty, they would then share a batch
-        // with its next load, and so wait for two.
+        // While a busy client is held back by its limit on work in progress, we allow one more
+        // small batch. Otherwise small requests would wait for that client's current work, then
+        // share a batch with its next load, and so wait for both.
         let beside_window = u64::from(pool.has_full_window());
         let allowed =
             replica.settings.eager_batches.max(for_distance).saturating_add(beside_window);

@@ -1,7 +1,7 @@
 //! The congestion window: how many bytes the primary may have in progress (NC-3).
 //!
-//! More than the network carries in a second would only queue up there, ahead of all later
-//! requests.
+//! If the primary proposed more than the network carries in a second, the excess would only queue
+//! up in the network, and delay all later requests.
 
 use quorate_core::types::{Instant, Seq, Span};
 use quorate_message::Parameters;
@@ -19,8 +19,8 @@ const MAX_BATCHES: u64 = 2;
 #[derive(Default)]
 pub(super) struct CongestionWindow {
     measured: u64,
-    /// For each unexecuted batch of this primary: when it was proposed, and the bytes in progress
-    /// with it.
+    /// For each unexecuted batch of this primary: its sequence number, when it was proposed, and
+    /// the total bytes in progress at that time, including the batch itself.
     proposed: VecDeque<(Seq, Instant, u64)>,
 }
 
@@ -29,7 +29,8 @@ impl CongestionWindow {
         self.measured.max(MIN_BYTES).min(parameters.batch_bytes.saturating_mul(MAX_BATCHES))
     }
 
-    /// Keeps the measured size, so that a short term is not spent on finding it again.
+    /// Forgets the proposals of the previous view. The measured size is kept, because a replica may
+    /// be primary only briefly, and should not spend that time on growing the window again.
     pub(super) fn begin_view(&mut self) {
         self.proposed.clear();
     }
@@ -41,8 +42,9 @@ impl CongestionWindow {
     pub(super) fn on_executed(&mut self, executed: Seq, now: Instant) {
         while let Some((_, at, bytes)) = self.proposed.front().filter(|(seq, ..)| *seq <= executed)
         {
-            // A link may pass a short burst much faster than more data, so the window at most
-            // doubles.
+            // A link may carry a short burst much faster than sustained traffic. So we count at
+            // least half of the target time, which limits the new window to twice the bytes that
+            // were in progress.
             let taken = now.since(*at).max(TARGET.halved());
             let fitting = bytes.saturating_mul(TARGET.0) / taken.0;
             self.measured = if taken > TARGET { fitting } else { fitting.max(self.measured) };

@@ -1,14 +1,16 @@
 //! How much work a request will probably be, before it is executed (SC-3).
 //!
-//! The size tells that for plain puts. But a short transaction may sort a thousand values, and only
-//! its execution shows that. So we expect a queue's next operations to be like its last ones.
+//! For plain puts, the work follows from the request's size. But a short transaction may sort a
+//! thousand values, and only its execution shows that. So we expect the next operations in a
+//! client's queue to cost as much as its last ones.
 
 use super::pool::{Requester, requester_of};
 use quorate_execution::ExecutedItem;
 use quorate_state::work::{FREE_WORK, Work};
 use std::collections::BTreeMap;
 
-/// What a byte costs a replica, from its socket to its disk.
+/// The work that one byte of a request causes at a replica, from receiving it to writing it to
+/// disk.
 const BYTE: Work = Work(6);
 
 /// The size of one request, or of several together.
@@ -28,7 +30,8 @@ impl RequestSize {
     }
 }
 
-/// For each queue whose operations were lately more work than plain puts: by how much each.
+/// The extra work to expect for each operation, beyond that of a plain put. Only queues whose
+/// recent operations were more expensive than plain puts have an entry.
 #[derive(Default)]
 pub(super) struct Estimates(BTreeMap<Requester, Work>);
 
@@ -38,13 +41,15 @@ impl Estimates {
         size.plain_work().plus(extra.times(size.operations))
     }
 
-    /// Learns from a request that was newly executed.
+    /// Updates the estimate for a request's queue with the work that executing the request really
+    /// took.
     pub(super) fn learn(&mut self, request: &ExecutedItem) {
         let requester = requester_of(request.key);
         let extra = request.work.minus(RequestSize::of_executed(request).plain_work());
         let extra_each = Work(extra.0 / request.operations.max(1));
 
-        // One cheap request must not clear the way for a window full of expensive ones.
+        // The estimate falls by at most half with each request. Otherwise a client could reset it
+        // with one cheap request, and then get many expensive ones proposed at once.
         let earlier = self.0.remove(&requester).unwrap_or_default();
         let expected = extra_each.max(Work(earlier.0 / 2));
         if expected > Work(0) {

@@ -45,7 +45,8 @@ use quorate_state::{NumberStatus, State};
 use scheduler::{Conditions, Scheduler, end_of_debt_hold};
 use std::collections::BTreeMap;
 
-/// Maximum waiting requests in one queue of a client, in client windows (LI-6).
+/// Maximum waiting requests in one queue of a client, as a multiple of the parameter
+/// `client_window` (LI-6).
 const MAX_WINDOWS: u64 = 4;
 
 fn max_requests(parameters: &Parameters) -> u64 {
@@ -60,7 +61,8 @@ pub(crate) struct Mempool {
     delay: BatchingDelay,
     congestion_window: CongestionWindow,
     offers: Offers,
-    /// When the state last moved on, and with it the agreed time.
+    /// When this replica last executed a batch or installed a fetched state. The agreed time
+    /// advances only at those moments.
     executed_at: Instant,
 }
 
@@ -83,7 +85,8 @@ impl Mempool {
 
     // Events.
 
-    /// Adds a verified item. Returns false if it waits already or its room is full.
+    /// Adds a verified item. Returns false if the item is already in the pool, or if `room`, the
+    /// share of the queue that it would use, is full.
     pub(crate) fn add(&mut self, item: BatchItem, room: Room, replica: &Observation<'_>) -> bool {
         let requester = requester_of(item.key());
         let max_requests = max_requests(&replica.epoch.parameters);
@@ -92,14 +95,17 @@ impl Mempool {
         is_added
     }
 
-    /// The primary is right to hold back a client in debt (SC-4).
+    /// A correct primary does not propose the requests of a client that has exceeded its rate
+    /// limit, and so is in debt (SC-4). Backups must not blame it for that delay, so the timers of
+    /// those requests start only when the hold ends.
     fn pause_timers_for_debt(&mut self, requester: Requester, replica: &Observation<'_>) {
         if let Some(end) = end_of_debt_hold(requester, self.executed_at, replica) {
             self.pool.delay_timers(requester, end);
         }
     }
 
-    /// Notes that the debts of the waiting clients may have changed.
+    /// Recomputes which clients are held back, because a new state may have changed their debts
+    /// against their rate limits.
     fn on_new_state(&mut self, replica: &Observation<'_>) {
         self.executed_at = replica.now;
         self.pool.end_all_holds();
@@ -108,7 +114,8 @@ impl Mempool {
         }
     }
 
-    /// Counts the wait of an item from an earlier time than its arrival.
+    /// Treats an item as if it had been waiting since this earlier time, so that the primary's
+    /// deadline for it comes sooner.
     pub(crate) fn backdate(&mut self, key: ItemKey, since: Instant) {
         self.pool.backdate(key, since);
     }
@@ -118,7 +125,8 @@ impl Mempool {
         self.pool.mark_proposed(item.key());
     }
 
-    /// Removes the items that the batch just executed has settled.
+    /// Removes the items that the batch just executed has completed or made invalid, and updates
+    /// the measurements for scheduling and batching.
     pub(crate) fn on_executed(&mut self, executed: &BatchOutcome, replica: &Observation<'_>) {
         let executor = replica.executor;
         if replica.views.is_primary() {
@@ -161,8 +169,9 @@ impl Mempool {
         self.schedule_offer(replica);
     }
 
-    /// Removes the requests of a session that have no open number left. No number above `through`
-    /// was newly executed.
+    /// Removes the requests of a session in which no operation can be executed any more. `through`
+    /// is the highest request number that may have just been executed, so later requests need no
+    /// check.
     fn remove_settled(
         &mut self,
         (client, session): (ClientId, SessionId),
@@ -174,10 +183,11 @@ impl Mempool {
         self.pool.remove_settled((client, session), acknowledged, through, is_open);
     }
 
-    /// Removes the items that a fetched state has settled.
+    /// Removes the items that are already executed or invalid according to a fetched state.
     ///
-    /// The skipped batches may have refused requests, which need another place in the order. So
-    /// only the items of later batches still count as proposed.
+    /// A request may have been refused in a batch that the state transfer has skipped, and must
+    /// then be proposed again. So only the items of batches after the fetched state still count as
+    /// proposed.
     pub(crate) fn on_state_fetched(&mut self, replica: &Observation<'_>) {
         for client in self.pool.clients() {
             for session in self.pool.sessions_of(client) {
@@ -196,10 +206,10 @@ impl Mempool {
         }
     }
 
-    /// Prepares all items for a new primary.
+    /// Marks all items as neither proposed nor offered, because the new primary may not know them.
     ///
-    /// The scheduler keeps its turns. If views are short, the same clients would otherwise come
-    /// first in each, and the others never.
+    /// The scheduler keeps its round-robin position. If it started over and views were short, the
+    /// same clients would be served first in every view, and the others never.
     pub(crate) fn on_enter_view(&mut self, now: Instant) {
         self.pool.begin_view();
         self.congestion_window.begin_view();
@@ -238,7 +248,8 @@ impl Mempool {
         self.delay.should_delay(seq, &self.pool, agreement_time, replica)
     }
 
-    /// Returns when the delayed requests are proposed for this number at the latest.
+    /// Returns when the primary should try again to propose `seq`, because the batching delay or
+    /// the hold on a rate-limited client ends.
     pub(crate) fn batching_deadline(
         &self,
         seq: Seq,
@@ -257,7 +268,8 @@ impl Mempool {
         if self.pool.ready_requesters() == 0 {
             return Vec::new();
         }
-        // One batch can be agreed on while the next one is sent.
+        // A batch usually takes at most half of the congestion window, so that the next batch can
+        // be sent while this one is being agreed on.
         let half = usize::try_from(self.congestion_window(&replica.epoch.parameters) / 2);
         let conditions = Conditions {
             replica,

@@ -1,7 +1,7 @@
 //! How items get from a backup to the primary (NC-2).
 //!
-//! The primary has most of them from their clients. So a backup only *offers* their keys, and the
-//! primary fetches what it lacks and has room for.
+//! The primary has usually received a request from its client already. So a backup only *offers*
+//! the keys of its waiting items, and the primary fetches those that it lacks and has room for.
 
 use super::{Mempool, Room, max_requests};
 use crate::observation::Observation;
@@ -14,8 +14,9 @@ use quorate_state::NumberStatus;
 /// Minimum time between two offers.
 const INTERVAL: Span = Span::milliseconds(10);
 
-/// The primary drops forwarded requests beyond a budget, which allows about one in this time
-/// (LI-2). A backup may get a flood much faster, so it paces its offers, after a burst.
+/// The primary accepts about one forwarded request from a backup in this time, and drops any excess
+/// (LI-2). Clients can flood a backup much faster than that, so after an initial burst the backup
+/// slows its offers down to this rate.
 const TIME_PER_FORWARDED: Span = Span::microseconds(300);
 const FORWARDED_BURST: Span = Span(1_024 * TIME_PER_FORWARDED.0);
 
@@ -42,14 +43,15 @@ impl Mempool {
         self.offers.due.filter(|_| self.pool.has_unproposed())
     }
 
-    /// Makes an offer soon, because further items may have their turn.
+    /// Schedules the next offer, because there may be items that have not been offered yet.
     pub(crate) fn schedule_offer(&mut self, replica: &Observation<'_>) {
         if replica.is_active_backup() {
             self.offers.due = Some(self.offers.last.map_or(replica.now, |at| at.plus(INTERVAL)));
         }
     }
 
-    /// Offers the items again whose offer from before this time has had no effect (TR-2).
+    /// Schedules another offer of the items that were last offered before this time and are still
+    /// not proposed, because that offer must have been lost (TR-2).
     pub(crate) fn repeat_offers(&mut self, before: Instant, replica: &Observation<'_>) {
         self.offers.repeats_before = before;
         self.schedule_offer(replica);
@@ -75,8 +77,8 @@ impl Mempool {
         Some(Offer { sent: now, items })
     }
 
-    /// Returns the items that the primary fetches from the offer with this time, unless they were
-    /// sent since.
+    /// Returns the items that the primary has asked for in response to our offer at the time
+    /// `offered`. Leaves out those that we have already forwarded since that offer.
     pub(crate) fn take_offered(
         &mut self,
         offered: Instant,
@@ -91,8 +93,8 @@ impl Mempool {
 
     // As the primary.
 
-    /// Returns the offered items to fetch. Every backup that offers one is asked: waiting for one
-    /// would let it withhold the item.
+    /// Returns the offered items that the primary should fetch. It asks every backup that offers an
+    /// item, because a faulty backup could withhold the item if it were the only one asked.
     pub(crate) fn choose_offered(
         &self,
         from: ReplicaId,
@@ -100,8 +102,9 @@ impl Mempool {
         replica: &Observation<'_>,
     ) -> Vec<ItemKey> {
         let is_wanted = |(key, is_open): &&(ItemKey, bool)| {
-            // If the backup has not executed the request yet, it soon will. It then offers what may
-            // remain of it.
+            // We skip a request whose first operation is still open at the backup but not here. The
+            // backup is only behind: once it has caught up, it will offer the request again if any
+            // operation remains.
             self.pool.has_room(*key, Room::Of(from), max_requests(&replica.epoch.parameters))
                 && (!is_open || is_first_open(*key, replica))
         };

@@ -3,10 +3,11 @@
 //! The primary's `scheduler` picks batches from the pool. A backup watches the pool to see that the
 //! primary orders them (VC-2). Each signed request has its own entry.
 //!
-//! The requests of all sessions of a client share one queue for each lane, limited in count and in
-//! bytes (LI-6). Requests that find no room are dropped, and the client repeats them. At the
-//! primary, each backup has its own room in each queue, as large as the queue at that backup. So no
-//! requester can keep out an item that a backup waits for (NC-2).
+//! Each client has two queues, or *lanes*: one for small control requests, and one for data. All
+//! its sessions share them, and they are limited in count and in bytes (LI-6). Requests that do not
+//! fit are dropped, and the client repeats them. At the primary, each backup has its own quota, or
+//! *room*, in each queue, as large as the whole queue at that backup. So no client can fill a queue
+//! to keep out an item that a backup waits for (NC-2).
 
 use super::estimates::RequestSize;
 use quorate_core::crypto::PublicKey;
@@ -18,21 +19,22 @@ use quorate_message::transport::MAX_OFFERED;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Maximum announcements or timer reports of one replica in one room.
+/// Maximum key announcements or timer reports of one replica in one `Room` of its queue.
 const MAX_ITEMS_OF_REPLICA: usize = 4;
 
-/// Above this pool size in bytes, each room holds only one request.
+/// Once the whole pool holds this many bytes, each `Room` of a client's queue admits a request only
+/// if it is empty.
 const MAX_BYTES: usize = 1 << 30;
 
-/// Only the oldest unproposed items of a queue are offered, up to this many bytes; one larger item
-/// is allowed.
+/// A backup offers the primary only the oldest unproposed items of each queue, up to this many
+/// bytes. The first item is offered even if it is larger.
 const MAX_OFFERED_BYTES: usize = 1 << 20;
 
 /// The replica or client that sent an item. Each has one queue.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Requester {
-    /// A replica that announces a voting key. Queued apart from timer reports, so that ordering
-    /// those cannot mask a censored key.
+    /// A replica that announces a voting key. Announcements have a different queue than timer
+    /// reports, so that a primary cannot hide that it censors a key by ordering the reports.
     NextKey(ReplicaId),
     /// A replica that reports timers.
     TimerReport(ReplicaId),
@@ -51,13 +53,15 @@ impl Requester {
 /// Until when the primary proposes nothing from a queue.
 #[derive(Clone, Copy)]
 pub(super) enum Hold {
-    /// Until a batch has been executed, which may make room in a window (SC-2).
+    /// Until the next batch has been executed, because the client or its party has reached its
+    /// limit on work in progress (SC-2).
     ForProgress,
-    /// Until its client has repaid enough of its debt (SC-4).
+    /// Until this time, because the client has exceeded its rate limit, and its debt must shrink
+    /// first (SC-4).
     Until(Instant),
 }
 
-/// The part of a queue that an item takes up.
+/// The quota within a queue against which an item counts. Each room has its own limits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Room {
     Common,
@@ -71,7 +75,8 @@ struct RoomUse {
     bytes: usize,
 }
 
-/// Counts the items that arrived at this replica. A backup offers and watches the oldest ones.
+/// An item's position in the order of arrival at this replica. A backup offers the oldest items to
+/// the primary, and times how long they wait.
 type Arrival = u64;
 
 pub(super) fn requester_of(key: ItemKey) -> Requester {
@@ -108,12 +113,13 @@ struct Queue {
     bytes: usize,
     unproposed_bytes: usize,
     proposed_operations: u64,
-    /// No timer of an item starts earlier, because the queue was held back for a debt (SC-4).
+    /// Waiting times in this queue count from this time at the earliest, because until then the
+    /// primary may hold the client back for exceeding its rate limit (SC-4).
     timers_from: Instant,
 }
 
 impl Queue {
-    /// The start of the oldest item's timer.
+    /// The time from which the wait of the oldest item counts against the primary.
     fn waits_since(&self) -> Option<Instant> {
         let oldest = self.arrived.values().next()?;
         Some(self.items[oldest].since.max(self.timers_from))
@@ -125,7 +131,7 @@ pub struct Pool {
     queues: BTreeMap<Requester, Queue>,
     /// Requesters with an unproposed item.
     ready: BTreeSet<Requester>,
-    /// Those of them that this primary holds back.
+    /// The requesters in `ready` whose items this primary must not propose for now.
     held_back: BTreeMap<Requester, Hold>,
     /// All items in order of arrival.
     arrived: BTreeMap<Arrival, ItemKey>,
@@ -257,8 +263,9 @@ impl Pool {
         self.queues.get(&requester)?.unproposed.values().next().copied()
     }
 
-    /// Returns the lowest unproposed request of the next session from this place on, unless the
-    /// queue is held back. After the last session comes the first.
+    /// Serves a client's sessions round-robin: finds the first session from `place` on that has an
+    /// unproposed request, wrapping around after the last one, and returns its request with the
+    /// lowest number. Returns `None` if the queue is held back.
     pub(super) fn next_in_round(
         &self,
         client: ClientId,
@@ -280,15 +287,16 @@ impl Pool {
         as_request(key)
     }
 
-    /// Returns what a requester has in unexecuted batches.
+    /// Returns the total size of a requester's items that are proposed, but not executed yet.
     pub(super) fn in_progress(&self, requester: Requester) -> RequestSize {
         let Some(queue) = self.queues.get(&requester) else { return RequestSize::default() };
         let bytes = queue.bytes - queue.unproposed_bytes;
         RequestSize { operations: queue.proposed_operations, bytes }
     }
 
-    /// Leaves a queue out of the backlog, so that no batch waits for it or is begun for it. An
-    /// earlier hold stays.
+    /// Holds a queue back: its items no longer count as ready to be proposed, so the primary
+    /// neither starts nor delays a batch for them. If the queue is already held back, that hold is
+    /// kept.
     pub(super) fn hold_back(&mut self, requester: Requester, hold: Hold) {
         if self.ready.contains(&requester) {
             self.held_back.entry(requester).or_insert(hold);
@@ -303,12 +311,12 @@ impl Pool {
         self.held_back.retain(|_, hold| !matches!(hold, Hold::Until(end) if *end <= now));
     }
 
-    /// Whether a queue waits for room in its window.
+    /// Whether any queue is held back because its client or party has too much work in progress.
     pub(super) fn has_full_window(&self) -> bool {
         self.held_back.values().any(|hold| matches!(hold, Hold::ForProgress))
     }
 
-    /// Returns the ends of the holds that only time ends.
+    /// Returns the times at which the holds on rate-limited clients end.
     pub(super) fn hold_deadlines(&self) -> impl Iterator<Item = Instant> {
         self.held_back.values().filter_map(|hold| match hold {
             Hold::Until(end) => Some(*end),
@@ -316,7 +324,8 @@ impl Pool {
         })
     }
 
-    /// Starts the timers of a requester's items no earlier than this.
+    /// Makes the waiting time of a requester's items count against the primary only from `until`
+    /// on.
     pub(super) fn delay_timers(&mut self, requester: Requester, until: Instant) {
         if let Some(queue) = self.queues.get_mut(&requester) {
             queue.timers_from = queue.timers_from.max(until);
@@ -333,7 +342,7 @@ impl Pool {
         requesters.into_iter().filter_map(|requester| self.queues.get(&requester))
     }
 
-    /// The first numbers of a session's waiting requests.
+    /// Returns the number of the first operation in each of a session's waiting requests.
     pub(crate) fn waiting_of(
         &self,
         (client, session): (ClientId, SessionId),
@@ -376,7 +385,7 @@ impl Pool {
         }
     }
 
-    /// Marks a request that its batch has skipped as unproposed.
+    /// Marks a request as unproposed again, because the execution of its batch has skipped it.
     pub(super) fn propose_again(&mut self, key: ItemKey) {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get_mut(&requester) else { return };
@@ -447,8 +456,9 @@ impl Pool {
         }
     }
 
-    /// Removes the requests of a session that have no open number left. Checks only those that
-    /// begin at or below `acknowledged` or `through`.
+    /// Removes the requests of a session in which no operation is open, that is, can still be
+    /// executed. Only the requests that begin at or below `acknowledged` or `through` are checked,
+    /// because the later ones are unaffected.
     pub(super) fn remove_settled(
         &mut self,
         (client, session): (ClientId, SessionId),
@@ -458,8 +468,8 @@ impl Pool {
     ) {
         let mut settled = Vec::new();
         for queue in self.queues_of(client) {
-            // Requests may overlap. Each search for an open number continues where the last one
-            // ended.
+            // The number ranges of requests may overlap. To avoid checking the same numbers again
+            // and again, each search for an open number continues where the last one ended.
             let mut searched_to = acknowledged.0;
             for (key, pending) in queue.items.range(lowest_key(client, session)..) {
                 let ItemKey::Request(request) = key else { break };
@@ -482,7 +492,7 @@ impl Pool {
         self.remove_void_below(None, is_void);
     }
 
-    /// Removes the items of replicas that are invalid.
+    /// Removes the key announcements and timer reports for which `is_void` holds.
     pub(super) fn remove_void_of_replicas(&mut self, is_void: impl Fn(&BatchItem) -> bool) {
         self.remove_void_below(Some(Requester::Client(ClientId(0), Lane::Control)), is_void);
     }
@@ -496,12 +506,14 @@ impl Pool {
         }
     }
 
-    /// Returns the earliest start of an item's timer.
+    /// Returns since when the longest-waiting item has been waiting, not counting the time for
+    /// which its client was held back by a rate limit.
     pub(crate) fn oldest(&self) -> Option<Instant> {
         self.queues.values().filter_map(Queue::waits_since).min()
     }
 
-    /// The same for each queue of a client.
+    /// Returns, for each queue of a client, that client and since when the queue's oldest item has
+    /// been waiting.
     pub(crate) fn waiting_clients(&self) -> impl Iterator<Item = (ClientId, Instant)> {
         let queues = self.queues.iter();
         queues.filter_map(|(requester, queue)| requester.client().zip(queue.waits_since()))
@@ -513,8 +525,9 @@ impl Pool {
         }
     }
 
-    /// Returns the keys for an offer: the oldest unproposed items of each queue in turn, as far as
-    /// they were not offered since `repeats_before`.
+    /// Returns the keys to offer to the primary, and marks them as offered. Takes the oldest
+    /// unproposed items of all queues round-robin, and leaves out those that have already been
+    /// offered since `repeats_before`.
     pub(super) fn offer(&mut self, repeats_before: Instant, now: Instant) -> Vec<ItemKey> {
         let mut due = Vec::new();
         for queue in self
@@ -543,7 +556,9 @@ impl Pool {
         due.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Returns an unproposed item of the offer with this time, unless it was forwarded since.
+    /// Returns an unproposed item that the primary has asked for in response to our offer at the
+    /// time `offered`, and marks it as forwarded. Returns `None` if the item was never offered, or
+    /// has already been forwarded since that offer.
     pub(super) fn forward(
         &mut self,
         key: ItemKey,
@@ -684,7 +699,7 @@ mod tests {
     const ANNA: ClientId = ClientId(0);
     const BERT: ClientId = ClientId(1);
 
-    /// SC-1
+    /// A client's sessions are served round-robin (SC-1).
     #[test]
     fn round_goes_through_the_sessions_and_takes_the_lowest_number_of_each() {
         let session = |process| SessionId::first(ProcessId(process));
@@ -703,7 +718,7 @@ mod tests {
         assert_eq!(next(Bound::Excluded(session(2))), Some(3));
     }
 
-    /// Covers K6.
+    /// One client cannot exhaust the pool's memory (fault K6 in the specification).
     #[test]
     fn client_with_too_many_waiting_bytes_gets_no_place() {
         let mut pool = Pool::new(1_000);
@@ -721,7 +736,7 @@ mod tests {
         assert_eq!(pool.backlog().0, 3);
     }
 
-    /// NC-2, TR-2
+    /// The primary cannot make a backup send a request twice for the same offer (NC-2, TR-2).
     #[test]
     fn request_is_forwarded_again_only_for_an_offer_that_followed_it() {
         let mut pool = Pool::new(usize::MAX);
@@ -740,7 +755,7 @@ mod tests {
         assert!(forwards(&mut pool, 50, 60));
     }
 
-    /// NC-2
+    /// A client with many or large requests cannot crowd others out of an offer (NC-2).
     #[test]
     fn offers_have_the_oldest_requests_of_each_client_in_turn() {
         let mut pool = Pool::new(usize::MAX);
@@ -803,8 +818,9 @@ mod tests {
         assert_eq!(pool.oldest(), None);
     }
 
-    /// A renewal may be executed where the first version is refused. Any key can sign in the name
-    /// of a client.
+    /// Requests with the same numbers must not displace each other. A version that the client has
+    /// signed again may be executed although the first was refused. And anybody can sign a request
+    /// in a client's name, because only execution checks that the key is the client's.
     #[test]
     fn each_signed_request_has_its_own_entry() {
         let changes: [fn(&mut Request); 4] = [

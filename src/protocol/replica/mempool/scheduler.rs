@@ -1,8 +1,8 @@
 //! Chooses the requests of the primary's next batch, so that one party's load does not make the
 //! others slow.
 //!
-//! *Turns* (SC-1) decide whose request is next. Each level has its own round, so more keys or
-//! processes buy nothing:
+//! *Turns* (SC-1) decide whose request is next. Each of the levels below is served round-robin, so
+//! a party cannot get a larger share by using more client keys or processes:
 //!
 //! ```text
 //! party ── client ── lane ── session ── lowest number
@@ -16,11 +16,12 @@
 //! For example, acme floods values of 1 MB, and bolt writes small ones. One of acme's values fills
 //! its window. So bolt's write waits for that one, and not for the eight that acme has sent.
 //!
-//! The cluster never idles for a window: whoever is held back has work in progress. Only a client
-//! beyond its rate waits for time to pass (SC-4).
+//! This limit never leaves the cluster idle, because a party is only held back while it has work in
+//! progress. Only a client that has exceeded its rate limit, and so is *in debt*, has to wait for
+//! time to pass (SC-4).
 //!
-//! All this is the primary's private policy. Backups know only the hold for debt, and replace a
-//! primary that misses the deadline for any other reason (VC-2).
+//! All this is the primary's private policy. Backups only make allowance for clients in debt, and
+//! replace a primary that misses the deadline for any other reason (VC-2).
 
 use super::batching_delay::batch_limits;
 use super::estimates::{Estimates, RequestSize};
@@ -34,30 +35,35 @@ use quorate_message::batch::{ItemKey, Lane, RequestKey};
 use quorate_state::work::Work;
 use std::collections::BTreeMap;
 
-/// The window in a cluster without distance: about 130 small puts, or 650 KB.
+/// The smallest window of work that a party may have in progress, which applies if the network
+/// latency is low. It amounts to about 130 small puts, or 650 KB.
 const MIN_WINDOW: Work = Work::of_time(Span::milliseconds(4));
 
-/// At a distance, a window is this part of the time that agreement takes. Work in progress then
-/// mostly waits for the network, and delays nobody.
+/// If the replicas are far apart, the window is the time that agreement takes, divided by this
+/// number. A larger window does no harm there, because work in progress mostly waits for the
+/// network, and delays nobody.
 const AGREEMENT_PER_WINDOW: u64 = 4;
 
-/// What a party that is alone may have in progress besides its window. It keeps the replicas busy,
-/// and bounds the wait of a client that returns after a silence.
+/// The work that a party may have in progress beyond its window while no other party is active. It
+/// is enough to keep the replicas busy, but still bounds the wait of another party's client that
+/// becomes active again.
 const EXTRA_WHEN_ALONE: Work = Work::of_time(Span::milliseconds(30));
 
-/// For how long after a request its sender is expected to send another: at least this time, and
-/// this many agreement times.
+/// After a request, its sender counts as active for `MIN_ACTIVE_TIME`, or for `ACTIVE_AGREEMENTS`
+/// times the duration of an agreement if that is longer.
 const MIN_ACTIVE_TIME: Span = Span::milliseconds(250);
 const ACTIVE_AGREEMENTS: u64 = 4;
 
-/// The work after which a party's turn ends. If that were one request, a party with tiny ones would
-/// get almost nothing beside many busy parties.
+/// A party's turn ends after this much work. If each turn were a single request, a party with tiny
+/// requests would get almost no share next to many parties with large ones.
 const TURN: Work = Work::of_time(Span::milliseconds(1));
 
-/// For how long after a replay a limited client has only one request in progress.
+/// For how long a rate-limited client may have only one request in progress after one of its
+/// requests turned out to be a replay of executed operations.
 const CAUTION: Span = Span::seconds(2);
 
-/// Operations after which a batch is full. This many plain puts stay below its cap of work (NC-9).
+/// A batch is full once it has this many operations. This many plain puts stay below the limit on
+/// the work of one batch, beyond which execution would skip requests (NC-9).
 const ENOUGH_OPERATIONS: u64 = 4_096;
 
 /// What the primary remembers between its batches, also across views.
@@ -80,9 +86,10 @@ struct PartyTurns {
 #[derive(Default)]
 struct ClientTurns {
     is_data_next: bool,
-    /// For each lane.
+    /// The round-robin position among the client's sessions, for each of its two queues (lanes).
     sessions: [Turn<SessionId>; Lane::ALL.len()],
-    /// Until when it may have only one request in progress, if it is limited (SC-4).
+    /// If this client is rate-limited, it may have only one request in progress until this time,
+    /// because it has recently sent a replay (SC-4).
     distrusted_until: Instant,
 }
 
@@ -98,7 +105,7 @@ pub(super) struct Conditions<'a> {
     pub(super) executed_at: Instant,
 }
 
-/// A party while a batch is chosen.
+/// The scheduler's temporary data about one party while it picks the items of a batch.
 #[derive(Default)]
 struct Candidate {
     in_progress: Work,
@@ -121,11 +128,12 @@ impl Conditions<'_> {
     }
 }
 
-/// Returns until when a queue is held back for its client's debt, if it is (SC-4).
+/// Returns until when a queue is held back because its client is in debt, that is, has exceeded its
+/// rate limit. Returns `None` if the queue is not held back (SC-4).
 ///
-/// The debt shrinks with the agreed time, which stands still between batches. We count on from the
-/// last execution by our own monotonic clock, so the primary and its backups get the same result
-/// even if their wall clocks differ.
+/// The debt shrinks as the agreed time passes, but that time only advances with batches. So we
+/// measure the wait from the last execution on our own monotonic clock. The primary and its backups
+/// then get the same result even if their wall clocks differ.
 pub(super) fn end_of_debt_hold(
     requester: Requester,
     executed_at: Instant,
@@ -159,7 +167,9 @@ impl Scheduler {
             };
             let (item, size) = pool.item(key);
 
-            // A request that has expired while it waited would fill the ledger without a debt.
+            // We drop a request that can no longer be executed, for example because it expired
+            // while it waited. Ordering it would take up space in the ledger without counting
+            // against its client's rate limit.
             if let BatchItem::Request(request) = item
                 && executor.require_open(&request.body).is_err()
             {
@@ -167,8 +177,9 @@ impl Scheduler {
                 continue;
             }
 
-            // The other parties fill this batch, and this one begins the next. So large requests
-            // get their turn, and do not cost small ones theirs.
+            // If the request does not fit, the other parties fill the rest of this batch, and this
+            // party goes first in the next one. So large requests are not starved, and do not hold
+            // up small ones.
             if total.bytes + size.bytes > limit && !picked.is_empty() {
                 candidates.remove(&party);
                 first_without_room.get_or_insert(party);
@@ -249,8 +260,9 @@ impl Scheduler {
             {
                 return Some(ItemKey::Request(request));
             }
-            // The other lane waits, too. Otherwise a stream of renewals could keep a large request
-            // from ever being alone.
+            // We hold back both of the client's queues. Otherwise a stream of lease renewals in the
+            // control queue could starve a large request that may only be proposed when the client
+            // has nothing else in progress.
             for queue in queues {
                 pool.hold_back(queue, Hold::ForProgress);
             }
@@ -259,7 +271,8 @@ impl Scheduler {
         None
     }
 
-    /// Moves the turns of all levels on.
+    /// Advances the round-robin positions among parties, clients, lanes and sessions after an item
+    /// has been picked.
     fn note_served(&mut self, party: Contender, served: ItemKey, work: Work) {
         if let ItemKey::Request(RequestKey { client, lane, session, .. }) = served {
             self.parties.entry(party.clone()).or_default().turn.pass_beyond(client);
@@ -280,14 +293,17 @@ impl Scheduler {
         }
     }
 
-    /// Notes the items of an executed batch.
+    /// Updates the scheduler after a batch was executed: notes which clients are active or have
+    /// sent replays, and gives the next turn to a request that execution has skipped.
     pub(super) fn on_executed(&mut self, items: &[ExecutedItem], replica: &Observation<'_>) {
         // In reverse, so that the first skipped request gets the next turn.
         for item in items.iter().rev() {
             let ItemKey::Request(RequestKey { client, lane, session, .. }) = item.key else {
                 continue;
             };
-            // An earlier primary may have made up such a request, and its client.
+            // This request was not signed with its client's key, so a faulty earlier primary may
+            // have invented both the request and the client ID. We keep no entry for such a client,
+            // because the map could then grow without bound.
             if item.outcome == ItemOutcome::Unsigned && !self.clients.contains_key(&client) {
                 continue;
             }
@@ -325,7 +341,8 @@ impl ClientTurns {
             .find_map(|lane| pool.next_in_round(client, lane, self.sessions[lane as usize].place()))
     }
 
-    /// Whether a request may join those that its client has in progress.
+    /// Whether a request may be proposed in addition to those that its client already has in
+    /// progress.
     fn may_add(&self, request: RequestKey, pool: &Pool, conditions: &Conditions<'_>) -> bool {
         let queues = Lane::ALL.map(|lane| Requester::Client(request.client, lane));
         let in_progress: usize = queues.iter().map(|queue| pool.in_progress(*queue).bytes).sum();
@@ -333,7 +350,9 @@ impl ClientTurns {
             return true;
         }
 
-        // The requests in progress are not in the debt yet, and replays never will be (SC-4).
+        // A request counts against its client's rate limit only when it is executed, and a replay
+        // never does. So we limit what a rate-limited client has in progress, or it could get far
+        // more ordered than its rate allows (SC-4).
         let Some(debt) = conditions.replica.executor.debt_if_limited(request.client) else {
             return true;
         };
@@ -357,7 +376,8 @@ mod invariants {
                 counted: parties, clients;
                 single: turn, last_turn, activity;
             });
-            // The clients of a party count on their own once they are revoked.
+            // A revoked client no longer belongs to its party, and gets an entry of its own. So
+            // there can be up to two entries for each client.
             inspection.at_most("turns of parties", parties.len(), 2 * inspection.scale.clients);
             inspection.at_most("turns of clients", clients.len(), inspection.scale.clients);
         }

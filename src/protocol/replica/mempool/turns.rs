@@ -1,4 +1,4 @@
-//! Who takes turns at the primary, and how it remembers whose turn is next (SC-1).
+//! Round-robin scheduling at the primary: who competes for turns, and whose turn is next (SC-1).
 
 use super::pool::Requester;
 use quorate_core::name::Name;
@@ -7,7 +7,8 @@ use quorate_state::State;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Who gets one turn in each round, however many keys and processes it has.
+/// A participant in the top level of the round-robin. Each gets one turn in each round, however
+/// many client keys and processes it has.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Contender {
     /// The timer reports of a replica, or its announcements of keys.
@@ -25,8 +26,8 @@ impl Contender {
     }
 }
 
-/// A place in a round. Rounds go through the keys in their order, so nobody is served twice before
-/// another one that waits, whoever comes and goes.
+/// A position in a round-robin over sorted keys. Because the position is a key and not an index,
+/// nobody is served twice while another one waits, even if keys are added or removed.
 pub(super) struct Turn<K>(Bound<K>);
 
 impl<K> Default for Turn<K> {
@@ -36,13 +37,13 @@ impl<K> Default for Turn<K> {
 }
 
 impl<K: Ord + Clone> Turn<K> {
-    /// Returns the one of these whose turn comes next.
+    /// Returns the key in `waiting` whose turn comes next.
     pub(super) fn next<V>(&self, waiting: &BTreeMap<K, V>) -> Option<K> {
         let in_this_round = waiting.range((self.0.as_ref(), Bound::Unbounded));
         in_this_round.chain(waiting).next().map(|(key, _)| key.clone())
     }
 
-    /// Where the search for the next one begins.
+    /// The bound from which to search for the key whose turn comes next.
     pub(super) fn place(&self) -> Bound<K> {
         self.0.clone()
     }
@@ -56,10 +57,11 @@ impl<K: Ord + Clone> Turn<K> {
     }
 }
 
-/// Tells each of a group when another one was last active (SC-2).
+/// Tracks the activity in a group, so that we can tell for any member when some other member was
+/// last active (SC-2).
 pub(super) struct Activity<K> {
     latest: Option<(K, Instant)>,
-    /// When anybody but the latest one was last active.
+    /// When any member other than the one in `latest` was last active.
     before: Option<Instant>,
 }
 

@@ -1,4 +1,4 @@
-//! The batches that the agreement knows by their digests.
+//! Stores the contents of batches. The agreement itself only handles their digests.
 
 use crate::observation::observe;
 use crate::sync::fetches::{Missing, Whereabouts};
@@ -9,15 +9,17 @@ use quorate_message::{Batch, PeerMessage, Reject, Signed};
 use quorate_pbft::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The batches of all certificates and accepted proposals. Never holds an unchecked batch, because
-/// this replica may propose its requests again.
+/// The batches of all certificates and accepted proposals. A batch whose client signatures nobody
+/// has checked must never be stored here, because this replica may later propose its requests again
+/// without checking them.
 #[derive(Default)]
 pub(crate) struct Batches {
     batches: BTreeMap<Digest, Batch>,
 }
 
 impl Batches {
-    /// Returns a batch. The null batch has none.
+    /// Returns the batch with this digest. Returns `None` for the null batch, which only fills a
+    /// gap after a view change, and has no content.
     pub(crate) fn get(&self, digest: Digest) -> Option<&Batch> {
         self.batches.get(&digest)
     }
@@ -49,7 +51,8 @@ impl Batches {
         unused.iter().filter_map(|digest| self.batches.remove(digest)).collect()
     }
 
-    /// The batch of a vote of this replica. Only the null batch has none.
+    /// Returns the batch for which this replica has voted, or `None` if that is the null batch.
+    /// Panics if the batch is missing.
     pub(super) fn voted_for(&self, digest: Digest) -> Option<Batch> {
         assert!(self.has(digest), "a replica keeps each batch that it has named to the agreement");
         self.get(digest).cloned()

@@ -38,8 +38,9 @@ impl Replica {
         }
     }
 
-    /// Signs the states that may be signed now (CP-1, CP-9). The agreement skips each checkpoint
-    /// for which this replica has voted, whatever the digest was.
+    /// Sends checkpoint votes for the states that may be signed now (CP-1, CP-9). The agreement
+    /// skips each checkpoint for which this replica has already voted, even if the digest was
+    /// different.
     pub(crate) fn vote_for_checkpoints(&mut self) {
         let signable =
             self.states.signable(self.id, &self.epoch, self.agreement.checkpoint_votes());
@@ -61,7 +62,8 @@ impl Replica {
         let seq = certificate.seq();
         self.out.notice(Notice::Stable(seq, certificate.digest()));
 
-        // With a full window, the primary could not propose. That time is no stall (VC-3).
+        // The primary could not propose while the window was full, so the watchdog must not count
+        // that time against it (VC-3).
         if self.executed() >= self.agreement.window_end() {
             self.watchdog.on_progress(self.now.instant);
         }
@@ -72,20 +74,22 @@ impl Replica {
         self.due.proposal = true;
     }
 
-    /// The effort after which this replica saves its state: all of `replay_bytes`, or down to half.
+    /// Returns how many bytes of batches a restart may have to replay before this replica saves its
+    /// state. Depending on the replica's ID, that is between half and all of `replay_bytes`.
     ///
-    /// Saving slows a replica down. With one limit, all would save at the same checkpoint, and no
-    /// quorum could hide that from the clients.
+    /// Saving slows a replica down. If all replicas had the same limit, they would all save at the
+    /// same checkpoint, and clients would notice because no quorum would be running at full speed.
     pub(crate) fn saving_limit(&self) -> u64 {
         let limit = self.settings.replay_bytes;
         let own = limit - limit / 6 * u64::from(self.id.0 % 4);
 
-        // Clients will wait for the save of the epoch's last state. So we write most of it while
-        // they are still served.
+        // At the end of an epoch, clients have to wait until its last state is saved. So we save
+        // more often as the end approaches, which leaves little to write at that point.
         if observe!(self).needs_empty_batches() { own.min(SMALL_EFFORT) } else { own }
     }
 
-    /// Saves the stable state if a start would have to replay this much to reach it (CP-7).
+    /// Saves the stable state if a restart would have to replay at least `limit` bytes of batches
+    /// to reach it (CP-7).
     pub(crate) fn save_stable_state(&mut self, limit: u64) {
         if !self.is_halted()
             && let Some(save) = self.states.take_due_save(limit)
@@ -95,7 +99,9 @@ impl Replica {
     }
 
     fn save(&mut self, save: Save) {
-        // Only the agreement knows whether the log has the certificate of an epoch's start (EP-7).
+        // A saved state replaces the earlier ones only if its certificate is in the log. We ask the
+        // agreement, because the checkpoint at which an epoch begins is stable before its
+        // certificate for the new epoch has been logged (EP-7).
         let logged = self.stable_certificate().map(|certificate| certificate.digest());
         let is_stable = !save.is_fetched && logged == Some(save.digest);
         self.out.save(Save { is_stable, ..save });

@@ -7,8 +7,8 @@
 use crate::{Compaction, Record, Replica};
 
 impl Replica {
-    /// Permits to compact the log if a checkpoint became stable or was saved while handling this
-    /// input.
+    /// Lets the host compact the log if a checkpoint became stable or was saved while the current
+    /// input was handled.
     ///
     /// This runs last, so that the new head of the log includes all changes.
     pub(crate) fn permit_compaction(&mut self) {
@@ -17,7 +17,8 @@ impl Replica {
         }
     }
 
-    /// Allows the deletion of all that the stable checkpoint and the saved state replace.
+    /// Returns a compaction that lets the host delete the records and states which the stable
+    /// checkpoint and the saved state have made obsolete.
     pub(crate) fn compaction(&self) -> Compaction {
         Compaction {
             below: self.stable(),
@@ -33,8 +34,9 @@ impl Replica {
         let mut head = vec![Record::Epoch(self.epoch.number(), first_state.unwrap_or_default())];
         head.extend(self.agreement.log_head().into_iter().map(|record| self.with_batch(record)));
 
-        // Others may have left the view because of our complaint. If we took it back, the rest
-        // might never follow them, and neither group would be a quorum.
+        // Our complaint must survive a restart, because some peers may have left the view on
+        // account of it. If we forgot it, the remaining replicas might never follow them, and
+        // neither group would be a quorum.
         if self.wanted_view() > self.view() {
             head.push(Record::Complaint(self.wanted_view()));
         }

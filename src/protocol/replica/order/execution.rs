@@ -14,13 +14,14 @@ use quorate_state::{Tree, work};
 impl Replica {
     /// Returns when execution continues, if it has paused.
     ///
-    /// After much work, it pauses until the next tick, so that the replies leave and other inputs
-    /// get their turn.
+    /// After a lot of work, execution pauses until the next tick, so that the replies can be sent
+    /// and other inputs can be handled.
     pub(crate) fn execution_deadline(&self) -> Option<Instant> {
         (self.work_since_tick >= work::CAP).then_some(self.now.instant)
     }
 
-    /// Executes the next batch. Returns false if it is not decided or not here.
+    /// Executes the next batch. Returns false if that is not possible now, for example because the
+    /// batch is not decided or has not arrived.
     pub(crate) fn execute_next(&mut self) -> bool {
         let seq = self.executed().next();
         let Some(certificate) = self.agreement.certificates().decided(seq) else { return false };
@@ -52,8 +53,8 @@ impl Replica {
         }
         self.out.notice(Notice::Executed(seq, digest));
 
-        // We may have fetched this batch without voting for it. Our next checkpoint vote promises
-        // that the log has it all the same (CP-1).
+        // We log every executed batch, because we may have fetched it without voting for it. Our
+        // next checkpoint vote promises that we can rebuild the state from our own disk (CP-1).
         self.states.on_executed(effort_of(batch.as_ref(), executed.work));
         self.out.record(Record::Decided(CommitCertificate::clone(certificate), batch));
         self.on_executed(seq, executed);
@@ -110,13 +111,14 @@ impl Replica {
         assert!(seq > self.executed() || self.states.is_diverged(), "no right state is set back");
         let replaced = self.executor.replace(tree.clone());
         let Some(executor) = replaced.ok().filter(|executor| executor.executed() == seq) else {
-            // More than `f` replicas are faulty: they certified an invalid state.
+            // A quorum has certified an invalid state, which can only happen if more than `f`
+            // replicas are faulty.
             return;
         };
         let previous = std::mem::replace(&mut self.executor, executor);
         if self.states.is_diverged() {
-            // This replica may have answered reads with later numbers, and must reach them first
-            // (RD-5).
+            // The fetched state may be older than the diverged one, from which we may have answered
+            // reads. So we answer no more reads until we have executed as far as before (RD-5).
             self.reads.raise_barrier(self.agreement.views().last_entered(), previous.executed());
             // The timers of the diverged state may have had other durations.
             self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
@@ -135,8 +137,8 @@ impl Replica {
         self.due.proposal = true;
     }
 
-    /// Reports the changes after the one with this number, which a state transfer has skipped
-    /// (GV-7).
+    /// Reports the administrative changes that a state transfer has skipped. `last` is the number
+    /// of the last change that this replica knew before the transfer (GV-7).
     fn report_skipped_changes(&mut self, last: u64) {
         let kept = quorate_execution::changes_after(self.executor.state(), last);
         let missed = self.executor.agreed().changes.saturating_sub(last + kept.len() as u64);

@@ -10,8 +10,9 @@
 //! | Vote for a state, and make it stable, only when it is durable. | `checkpoints`, for `states/` |
 //! | Compact the log only behind its head. | `compaction` |
 //!
-//! Two files only matter for progress. `proposals` holds those that are not accepted yet, and the
-//! times of the others. `new_view` picks a quorum of view-changes whose batches can be had.
+//! Two files only matter for progress. `proposals` holds the proposals that are not accepted yet,
+//! and the times at which the others were accepted. `new_view` picks a quorum of view-changes whose
+//! batches the new primary can obtain.
 
 pub(crate) mod batches;
 mod checkpoints;

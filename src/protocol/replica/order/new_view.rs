@@ -16,7 +16,8 @@ type Candidates = BTreeMap<ReplicaId, Candidate>;
 impl Replica {
     /// Sends the new-view if this replica is the new primary and can build it (VC-9, VC-10).
     ///
-    /// It needs a quorum of view-changes, and all batches that these choose.
+    /// The new primary needs a quorum of view-changes, and every unexecuted batch that they carry
+    /// over into the new view.
     pub(crate) fn try_send_new_view(&mut self) {
         let candidates = self.agreement.new_view_candidates();
         let candidates = candidates.map(|signed| (signed.body.by, signed.clone())).collect();
@@ -29,9 +30,10 @@ impl Replica {
 
     /// Picks the quorum of view-changes for the new-view, or none if this replica must wait.
     ///
-    /// Any quorum is safe, but not each lets the view make progress: a faulty replica may show a
-    /// certificate and withhold its batch, and then no backup could vote for it. So we first fetch
-    /// the chosen batches. If that takes too long, we try without the view-change that names one.
+    /// Any quorum is safe, but not every quorum lets the view make progress: a faulty replica may
+    /// show a certificate and withhold its batch, and then no backup could vote for that batch. So
+    /// we first fetch the chosen batches. If that takes too long, we leave out a view-change that
+    /// names a missing batch, and choose again.
     fn choose_view_changes(&mut self, mut candidates: Candidates) -> Option<Vec<Candidate>> {
         let quorum = self.epoch.committee().quorum();
         while candidates.len() >= quorum {
@@ -49,9 +51,10 @@ impl Replica {
                 return None;
             }
 
-            // We cannot tell who withholds the batch, so the suspect may be correct. That is safe,
-            // because every quorum shows all decided batches. If only our own view-change names the
-            // batch, or too few are left, we keep waiting.
+            // We cannot tell who withholds the batch, so we may leave out the view-change of a
+            // correct replica. That is safe, because any quorum of view-changes includes every
+            // decided batch. If only our own view-change names the batch, or too few are left, we
+            // keep waiting.
             let names_missing_batch = |view_change: &ViewChange| {
                 let prepared = &view_change.prepared;
                 prepared.iter().any(|certificate| missing.contains_key(&certificate.digest()))
@@ -66,11 +69,14 @@ impl Replica {
         None
     }
 
-    /// Picks the candidates that keep the new-view small, or none if better ones may still come.
+    /// Picks the quorum of view-changes that makes the smallest new-view. Returns `None` if the
+    /// new-view would be large, and smaller view-changes may still arrive.
     ///
-    /// Correct replicas have certificates for nearly the same proposals, which then travel once
-    /// (TR-6). A faulty one can report an old checkpoint and a whole window of certificates, and be
-    /// the first to arrive. On a slow link, each correct primary would then miss its deadline.
+    /// Correct replicas have certificates for nearly the same proposals, and a new-view is packed
+    /// so that the signatures they share are sent only once (TR-6). But a faulty replica can report
+    /// an old checkpoint with a whole window of other certificates, and be the first to arrive. If
+    /// we included its view-change, then on a slow link every correct primary would miss its
+    /// deadline.
     fn pick_small_quorum(&self, candidates: &Candidates) -> Option<Vec<Candidate>> {
         let committee = self.epoch.committee();
         let own = candidates.get(&self.id)?;
@@ -98,8 +104,9 @@ impl Replica {
         let may_come = |id| !authors.contains(&id) && !self.sync.peers.is_disconnected(id);
 
         // We wait in the hope of replacing a large view-change by a smaller one. But the large one
-        // may be from a correct replica that lags, and the silent replicas may be faulty. Then we
-        // must send it after all, which needs most of the backups' four timeouts.
+        // may be from a correct replica that lags, and the silent replicas may be faulty. We must
+        // then send it after all, which takes most of the four timeouts that the backups wait for a
+        // new-view. So we wait for only one and a half.
         let timeout = self.watchdog.timeouts.view_change();
         let waited = self.now.instant.since(self.watchdog.timed_from());
         waited < timeout.plus(timeout.halved()) && self.epoch.committee().replicas().any(may_come)
@@ -133,7 +140,8 @@ impl Replica {
     }
 }
 
-/// The proposals for which fewer than `W` candidates have a certificate, so perhaps only faulty ones.
+/// The proposals for which fewer than `W` of the view-changes have a certificate. It is possible
+/// that only faulty replicas have reported them.
 struct RareProposals(BTreeSet<PrePrepare>);
 
 impl RareProposals {
@@ -146,7 +154,7 @@ impl RareProposals {
         RareProposals(holders.into_keys().collect())
     }
 
-    /// The size of these candidates' certificates for such proposals.
+    /// Returns the total bytes of the certificates for rare proposals in these view-changes.
     fn bytes_in(&self, candidates: &[&Candidate]) -> usize {
         let certificates = candidates.iter().flat_map(|candidate| &candidate.body.prepared);
         let rare = certificates.filter(|certificate| self.0.contains(&certificate.proposal().body));

@@ -1,6 +1,7 @@
 //! Carries out the outputs of the agreement: its records, its messages and its events.
 //!
-//! They come in the order in which they arose. That matters in three places:
+//! The outputs are handled in the order in which the agreement produced them. That matters in three
+//! places:
 //!
 //! - A record precedes the message that relies on it, so it is in the same sync (ST-1).
 //! - The read barrier rises before its commit is sent, and a new view adjusts the barrier before
@@ -8,8 +9,8 @@
 //! - The requests of a view that was left return to the pool before the next view marks those that
 //!   it has chosen.
 //!
-//! A handler may call the agreement again, whose further outputs then wait for their turn. So an
-//! event may name a number that has become stable meanwhile.
+//! A handler may call the agreement again, and the outputs of that call go to the end of the queue.
+//! So by the time an event is handled, a stable checkpoint may already cover its sequence number.
 
 use super::proposals::Proposals;
 use crate::observation::observe;
@@ -28,8 +29,8 @@ impl Replica {
             Output::Persist(record) => self.out.record(self.with_batch(record)),
             Output::SendAfterSync(message) => self.send_after_sync(message),
             Output::SendNow(vote) => self.send_now(vote),
-            // This message waits for the sync like any other, so its arrival tells us that the
-            // reservation is on disk.
+            // We send a message to ourselves. It waits for the sync like any other, so its arrival
+            // tells us that the vote reservation is on disk.
             Output::ConfirmAfterSync(view, up_to) => {
                 self.out.send_to_self(Outgoing::Reserved(view, up_to))
             }
@@ -37,7 +38,8 @@ impl Replica {
         }
     }
 
-    /// A record of the agreement as the log has it.
+    /// Converts a record of the agreement into a record of the log, adding the batch where one is
+    /// needed.
     pub(super) fn with_batch(&self, record: pbft::Record) -> Record {
         match record {
             pbft::Record::PrePrepare(proposal) => {
@@ -85,9 +87,10 @@ impl Replica {
         self.out.send(To::Everyone, message);
     }
 
-    /// Only the new primary needs a view-change, because the others follow the complaints. A small
-    /// one goes to them anyway, so that they can show it to us if our disk loses it (ST-5). Copies
-    /// of large ones would fill all links, even for a view whose primary is dead (TR-8).
+    /// Only the new primary needs a view-change, because the other replicas leave their view on
+    /// receiving complaints. We still send a small view-change to everyone, so that they can show
+    /// it to us if our disk loses it (ST-5). Broadcasting large ones would saturate all links, even
+    /// for a view whose primary is dead (TR-8).
     fn send_view_change(&mut self, signed: Signed<ViewChange>) {
         let primary = self.epoch.committee().primary(signed.body.view);
         match observe!(self).long_broadcast(wire::size(&signed.body)) {
@@ -115,7 +118,8 @@ impl Replica {
         }
     }
 
-    /// Returns the batch of an own proposal, and the peers that can take it now (NC-3).
+    /// Returns the batch of a proposal by this replica, and the peers to send it to. A peer that
+    /// has not received the earlier proposals yet may be left out (NC-3).
     fn address(&mut self, proposal: &PrePrepare) -> (Option<Batch>, Vec<To>) {
         let batch = self.batches.voted_for(proposal.digest);
         let bytes = batch.as_ref().map_or(0, Batch::size) as u64;
@@ -133,7 +137,8 @@ impl Replica {
             Event::CommitSigned(view, seq) => self.reads.raise_barrier(view, seq),
             Event::Decided(seq, digest) => self.on_decided(seq, digest),
             Event::AskedForView(by, view) => {
-                // A view-change counts as one complaint (VC-6).
+                // A replica that has sent a view-change wants that view, so we also count the
+                // message as its complaint (VC-6).
                 self.on_complaint(by, view);
                 self.due.new_view = true;
             }
@@ -169,7 +174,8 @@ impl Replica {
         self.sync.note_missing_proposal(seq, observe!(self), &mut self.out);
     }
 
-    /// Gets the batch of a decision, so that it can be executed.
+    /// Obtains the batch that was decided for a number, if it is missing, so that it can be
+    /// executed.
     fn on_decided(&mut self, seq: Seq, digest: Digest) {
         let Some(certificate) = self.agreement.certificates().decided(seq) else { return };
         self.out.notice(Notice::Decided(seq, digest, certificate.view()));
@@ -198,8 +204,9 @@ impl Replica {
         let view = entered.body.view;
         self.out.notice(Notice::Entered(view));
 
-        // Reads wait for each batch that we have committed. This view may have dropped some of
-        // them, and an idle cluster would never execute those numbers.
+        // Reads wait until we have executed every batch for which we sent a commit. The new view
+        // may have dropped some of those batches, and an idle cluster would never execute their
+        // numbers. So we release the reads that wait for them.
         let views = self.agreement.views();
         assert_eq!(views.last_entered(), view, "no handler of an event enters a view");
         let is_ruled_out = |prepared_in, seq| views.is_ruled_out(prepared_in, seq);
@@ -209,15 +216,18 @@ impl Replica {
         self.watchdog.on_enter_view(view, self.epoch.committee(), self.now.instant);
         self.update_empty_batch_timer();
 
-        // This makes all waiting requests count as not proposed. So the chosen ones are marked
-        // afterwards, and only the rest are offered to the new primary.
+        // Entering the view marks all waiting requests as unproposed. Only after that can we mark
+        // those in the batches that the new-view has chosen, so that only the rest are offered to
+        // the new primary.
         self.mempool.on_enter_view(self.now.instant);
         self.fetch_chosen_batches(&entered.body);
         self.tick_offers();
         self.due.deletion = true;
         self.due.proposal = true;
 
-        // Peers vote again only on the batches that a status shows to be missing (VC-12).
+        // In a new view, peers skip their votes on batches that they have already decided, until a
+        // status shows that somebody needs them. If we need those votes, we send our status now
+        // (VC-12).
         if self.provable_through() < last_chosen {
             self.sync.peers.schedule_status(self.now.instant);
         }

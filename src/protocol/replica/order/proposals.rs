@@ -1,5 +1,6 @@
-//! What the replica knows about the proposals of the current view, and the agreement does not: those
-//! that are not accepted, and when things happened. Each view has a new value.
+//! Data about the proposals of the current view that the agreement does not keep: the proposals
+//! that are not accepted yet, and when the others were accepted and voted on. All of it is reset
+//! when the replica leaves the view.
 
 use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, Timestamp};
 use quorate_message::{
@@ -11,13 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(crate) struct Proposals {
     pub(super) pending: BTreeMap<Seq, PendingProposal>,
-    /// Proposals with invalid batches. Together with another one, each is evidence against the
-    /// primary.
+    /// Proposals with invalid batches. We keep them because a second proposal for the same number
+    /// would prove that the primary has equivocated.
     pub(super) rejected: BTreeMap<Seq, Verified<Signed<PrePrepare>>>,
     accepted: BTreeMap<Seq, Times>,
-    /// The numbers whose proposal this replica has sent to a voter for another one.
+    /// The numbers for which a peer has voted for a different proposal than ours, and for which we
+    /// have already sent ours to such a peer as evidence against the primary.
     pub(super) conflicts_shown: BTreeSet<Seq>,
-    /// Since when this replica, as the new primary, has lacked a chosen batch.
+    /// Since when this replica, as the new primary, has been waiting for a batch that its new-view
+    /// would carry over.
     pub(super) missing_batches_since: Option<Instant>,
     /// When this replica last executed a batch of an earlier primary.
     pub(crate) inherited_at: Instant,
@@ -26,7 +29,8 @@ pub(crate) struct Proposals {
 #[derive(Clone, Copy)]
 struct Times {
     accepted_at: Instant,
-    /// This replica has sent no proposal or vote for the number after this time.
+    /// When this replica last sent a proposal or vote for the number, or else when it accepted the
+    /// proposal.
     voted_at: Instant,
 }
 
@@ -60,7 +64,8 @@ impl Proposals {
         self.accepted.get(&seq).map_or(Instant(0), |times| times.voted_at)
     }
 
-    /// When each proposal from a number on was accepted, or else arrived.
+    /// Returns a time for each proposal from `first` on: when it was accepted, or when it arrived
+    /// if it is still pending.
     pub(crate) fn times_from(&self, first: Seq) -> impl Iterator<Item = (Seq, Instant)> {
         let accepted = self.accepted.range(first..).map(|(seq, times)| (*seq, times.accepted_at));
         accepted.chain(self.pending.range(first..).map(|(seq, pending)| (*seq, pending.since)))
@@ -74,8 +79,8 @@ impl Proposals {
         self.accepted.entry(seq).and_modify(|times| times.voted_at = now);
     }
 
-    /// Notes a number on which this replica has voted before its start. The vote may never have
-    /// left, so it is due to be sent again.
+    /// Notes a number on which this replica voted before it restarted. The vote may never have been
+    /// sent, so we give it the earliest possible time, which makes it due for retransmission.
     pub(crate) fn restore(&mut self, seq: Seq, now: Instant) {
         self.accepted.insert(seq, Times { accepted_at: now, voted_at: Instant(0) });
     }
@@ -92,8 +97,9 @@ impl Proposals {
 
 /// A proposal that this replica has not accepted yet (NC-5, NC-6).
 ///
-/// Its batch still needs a signature check, or its time is far from this replica's clock. Votes
-/// of `W` other replicas make up for both.
+/// Its batch still needs a signature check, or its time is far from this replica's clock. In both
+/// cases, we also accept the proposal once `W` other replicas have voted for it, because at least
+/// one of them is correct.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingProposal {
     pub(crate) proposal: Verified<Signed<PrePrepare>>,
@@ -103,7 +109,8 @@ pub(crate) struct PendingProposal {
 }
 
 impl PendingProposal {
-    /// Returns the pending batch as genuine if `W` other replicas voted for its proposal (OP-1).
+    /// Returns the batch as verified if `W` other replicas have voted for its proposal, because a
+    /// correct replica must then have checked it (OP-1).
     pub(crate) fn checked_by_others(
         &self,
         slot: &Slot,
@@ -117,7 +124,8 @@ impl PendingProposal {
         };
         match body {
             BatchState::Unverified(batch) | BatchState::Checking(batch) => checked(batch),
-            // The signatures are good, so the votes are needed for the proposed time.
+            // We have checked the signatures ourselves, but may still need the votes of others, for
+            // example because the proposed time is far from our clock.
             BatchState::Verified(batch) => checked(&batch.as_unverified()),
         }
     }

@@ -22,8 +22,8 @@ impl Replica {
         if items.is_empty() && !self.is_empty_batch_due() {
             return false;
         }
-        // Backups compare this time with their clocks, so it is not the agreed time, which may
-        // be later.
+        // The batch gets our wall-clock time, because backups compare it with their own clocks. The
+        // agreed time of the replicated state would not do, since it may be ahead of them.
         let batch = Batch::new(self.now.wall, items);
 
         let in_progress =
@@ -57,8 +57,8 @@ impl Replica {
         if from == by {
             self.sync.on_primary_proposal(from, seq, bytes, self.now.instant);
         }
-        // Such a batch has a certificate, so it is useful even if this replica has left the
-        // proposal's view.
+        // If we are fetching this batch, a certificate names it. So we need the batch even if we
+        // reject the proposal, for example because we have left its view.
         let wanted = self.sync.fetches.contains(Missing::Batch(digest)).then(|| batch.clone());
         let mut result = self.on_pre_prepare(proposal, batch);
         if let Some(batch) = wanted.and_then(Proposed::exempt)
@@ -66,7 +66,9 @@ impl Replica {
         {
             result = self.on_batch(batch);
         }
-        // A useless response counts as lost. Otherwise it would be fetched again immediately.
+        // A proposal that a voter sends is the response to our fetch. We count the fetch as
+        // answered only if the proposal is no longer missing. Otherwise a useless response would
+        // make us fetch again immediately, instead of after a timeout.
         if from != by && observe!(self).voters_for_missing_proposal(seq).is_empty() {
             self.sync.on_response(from, &Download::Proposal(seq), bytes, observe!(self));
         }
@@ -87,7 +89,8 @@ impl Replica {
             agreement.on_pre_prepare(&proposal)
         })?;
         if admission == Admission::Accepted {
-            // The same proposal again may bring a missing batch.
+            // We have already accepted this proposal, but the copy may bring a batch that we still
+            // lack.
             let missing = batch.exempt().filter(|batch| !self.batches.has(batch.digest()));
             return self.on_batch(missing.ok_or(Reject::Duplicate)?);
         }

@@ -1,14 +1,16 @@
 //! Shared signature checks: who verifies the clients' signatures in a proposed batch (OP-1, OP-2).
 //!
-//! The primary has checked each request before it proposes it. For large batches, `f` backups check
-//! the signatures too, in turn. Together they are `W` replicas, and the other backups accept the
-//! batch when all of these voted for it. A backup that waits too long checks the batch itself, and
-//! does not wait for the silent replicas for some time. So progress never depends on others.
+//! The primary has checked each request before it proposes it. For large batches, `f` backups, the
+//! *checkers*, verify the signatures too, and this role rotates from batch to batch. With the
+//! primary they are `W` replicas, so the other backups accept the batch once all of these have
+//! voted for it. A backup that waits too long checks the batch itself, and stops relying on the
+//! silent checkers for some time. So progress never depends on the checkers.
 //!
 //! Safety does not depend on this file: [`quorate_message::verified_batch`] explains why `W` votes
 //! suffice, and its types forbid a vote for an unchecked batch.
 //!
-//! A proposed time is accepted in the same way: by the own clock, or with `W` votes (NC-6).
+//! A backup accepts the timestamp of a batch in the same way: either it is close to the backup's
+//! own clock, or `W` other replicas have voted for the batch (NC-6).
 
 use super::proposals::{BatchState, PendingProposal};
 use crate::Replica;
@@ -19,7 +21,8 @@ use quorate_core::types::{
 use quorate_message::{BatchVerdict, PrePrepare, Reject, Signed, UnverifiedBatch, Verified};
 use std::collections::BTreeMap;
 
-/// A silent checker is ignored for this many times the timeout that it missed.
+/// After a checker has been silent or slow, this replica does not rely on it for this multiple of
+/// the check timeout.
 const DISTRUST_FACTOR: u64 = 64;
 
 /// Minimum average interval of the empty batches that a backup accepts before it knows that the
@@ -32,16 +35,18 @@ const MAX_EMPTY_BATCHES_AT_ONCE: u64 = 16;
 /// A checker is slow if it usually takes this many times as long as the fastest one.
 const SLOW_FACTOR: u64 = 4;
 
-/// Usual time of a checker that is never slow.
+/// A checker whose average time is at most this never counts as slow, however fast the others are.
 const FAST: Span = Span::milliseconds(10);
 
-/// What this replica knows about those that check batches for it.
+/// How reliable and how fast the backups have been that check signatures on this replica's behalf.
 #[derive(Default)]
 pub(crate) struct CheckerTrust {
-    /// Those that were silent or slow. This replica does not rely on them until the given time.
+    /// The checkers that were silent or slow. This replica does not rely on them until the given
+    /// time.
     distrusted: BTreeMap<ReplicaId, Instant>,
-    /// The average time of each from the arrival of a batch to its vote. A faulty one could always
-    /// vote just before the timeout.
+    /// For each checker, the average time from the arrival of a batch here to the arrival of its
+    /// vote. A timeout alone is not enough, because a faulty checker could always vote just before
+    /// it.
     usual: BTreeMap<ReplicaId, Latency>,
 }
 
@@ -67,7 +72,8 @@ impl CheckerTrust {
     }
 }
 
-/// Returns the `f` backups that check the batch of this number at once.
+/// Returns the `f` backups that check the signatures in the batch for this number immediately,
+/// instead of waiting for the votes of others.
 fn checkers(committee: Committee, view: View, seq: Seq) -> impl Iterator<Item = ReplicaId> {
     committee.rotated_backups(view, seq.0).take(committee.faults())
 }
@@ -94,8 +100,9 @@ impl Replica {
         if !is_known && let Some(earlier) = earlier {
             self.report_evidence(proposal.conflict(&earlier.proposal));
 
-            // A faulty primary could otherwise keep us checking one batch after another for the
-            // same number. We have not voted for the earlier one, so any other may replace it.
+            // We have not voted for the earlier proposal, so the new one may replace it, but not
+            // while its check is running. A faulty primary could otherwise keep us checking one
+            // batch after another for the same number.
             if matches!(earlier.body, BatchState::Checking(_)) {
                 return Err(Reject::Conflict);
             }
@@ -110,8 +117,8 @@ impl Replica {
 
         self.try_accept(seq);
 
-        // The proposal stays pending in any case. The rest only tells the metrics why it is not
-        // accepted yet.
+        // The errors below do not discard the proposal. They only tell the metrics why it has not
+        // been accepted yet.
         if self.proposals.pending(seq).is_none() {
             return Ok(());
         }
@@ -140,7 +147,8 @@ impl Replica {
             return;
         }
         match body {
-            // If we are only behind, the votes of others lift this limit, too.
+            // We vote only a limited distance ahead of our execution. If we are merely slower than
+            // the others, their votes make us accept the batch above, despite this limit.
             BatchState::Verified(batch)
                 if observe!(self).may_vote_ahead(seq, &batch.clone().into_batch()) =>
             {
@@ -155,7 +163,8 @@ impl Replica {
         }
     }
 
-    /// Accepts the proposals that have only waited for execution to come closer (NC-13).
+    /// Tries again to accept the verified proposals, which may have been too far ahead of this
+    /// replica's execution until now (NC-13).
     pub(super) fn try_accept_pending(&mut self) {
         let pending = self.proposals.all_pending();
         let verified =
@@ -167,8 +176,9 @@ impl Replica {
 
     /// Whether a proposed time is close to this replica's clock (NC-6).
     ///
-    /// The proposal has aged on its way. The deadline is the estimate of that delay, and
-    /// grows if it is too low.
+    /// A time in the past gets extra tolerance, because the proposal has spent time in transit. We
+    /// use the watchdog's deadline as the estimate of that delay, since it grows if the network is
+    /// slower than expected.
     fn is_time_near(&self, time: Timestamp) -> bool {
         let age = self.watchdog.timeouts.deadline();
         let delay = if time < self.now.wall { age } else { Span::ZERO };
@@ -218,8 +228,8 @@ impl Replica {
     ) -> (Option<ReplicaId>, Result<(), Reject>) {
         let BatchVerdict { epoch, digest, verdict } = checked;
 
-        // Announcements and timer reports are signed for one epoch, so a verdict of another says
-        // nothing.
+        // A batch may contain key announcements and timer reports, whose signatures are valid in
+        // only one epoch. So the result of a check in another epoch says nothing about this one.
         if epoch != self.epoch.number() {
             return (None, Err(Reject::OtherEpoch));
         }
@@ -289,8 +299,8 @@ impl Replica {
         }
     }
 
-    /// Measures a checker whose vote for an unchecked batch has arrived, and distrusts it if it is
-    /// slow.
+    /// Records how long a checker took to vote for a batch that we have not checked ourselves, and
+    /// stops relying on that checker if it is slow.
     pub(crate) fn measure_checker(&mut self, by: ReplicaId, seq: Seq) {
         let awaited = self
             .proposals

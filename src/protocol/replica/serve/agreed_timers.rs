@@ -20,15 +20,17 @@ use quorate_state::work::{CAP, Work};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The time without a status of a peer, in the intervals of an idle cluster, after which it is not
-/// connected. After such a time without a tick, this process was suspended.
+/// The longest tolerated silence, in status intervals of an idle cluster. A peer that is silent for
+/// longer counts as disconnected. If this replica gets no tick for longer, we assume that its
+/// process was suspended. Neither kind of outage should count against a lease.
 const MAX_SILENCE: u64 = 2;
 
 /// The work from which the execution of a batch counts as an outage (TM-4). Ordinary requests
 /// cannot fill a batch with that much.
 const HEAVY_BATCH: Work = CAP.times(6);
 
-/// Timers that are measured without a check whether they still run.
+/// We look for stopped timers only after at least this many new ones were added, because that
+/// search reads all timers in the state.
 const MIN_CLEANED: usize = 1_000;
 
 /// The timers that this replica measures.
@@ -38,22 +40,27 @@ pub(crate) struct AgreedTimers {
     measured: Span,
     /// When the measured time was last updated.
     updated: Instant,
-    /// When the execution of a heavy batch began, if there was one since then.
+    /// When the first heavy batch since `updated` began to execute, if there was one. The time from
+    /// then until the next update is not measured (TM-4).
     heavy_batch_at: Option<Instant>,
-    /// The end of the window at that update, and when the window last had room or moved.
+    /// The end of the window of sequence numbers at the last update. `had_room_at` is when the
+    /// window last moved or had a free number, which shows how long it has been full.
     window_end: Seq,
     had_room_at: Instant,
-    /// The start of each timer, and the measured time at which it ends.
+    /// For each timer's id, the batch that started the timer, and the value of `measured` at which
+    /// it ends.
     running: BTreeMap<u64, (Seq, Span)>,
     ends: BTreeSet<(Span, u64)>,
-    /// The number of timers above which those that were stopped are forgotten.
+    /// When `running` has more entries than this, we remove the timers that were stopped.
     cleaned_at: usize,
-    /// The state's last change of a timer that this replica knows.
+    /// The last batch that changed a timer, as of our last look at the state. Only timers that were
+    /// started after it are new to us.
     followed: Option<Seq>,
-    /// The report that was sent last. It is repeated until it has no effect any more.
+    /// The report that was sent last. We repeat it for as long as executing it would have an
+    /// effect.
     report: Option<Verified<Signed<TimerReport>>>,
     report_due: Instant,
-    /// When the first timer of that report ended.
+    /// When the earliest timer in `report` ended.
     first_ended_at: Instant,
 }
 
@@ -79,10 +86,12 @@ impl AgreedTimers {
         }
     }
 
-    /// Since when the primary owes the latest report.
+    /// The time from which our latest report counts as waiting for the primary: the end of its
+    /// earliest timer, and not the time at which we sent it.
     ///
-    /// A replica has one report in progress at a time. If each had a deadline of its own, a faulty
-    /// primary could keep a lease alive behind the reports for thousands of others (TM-2).
+    /// A replica has only one report in progress at a time, so ended timers can queue up. If the
+    /// deadline began anew with each report, a faulty primary could order each one just in time,
+    /// and so keep a lease alive that is queued behind thousands of others (TM-2).
     pub(crate) fn report_waits_since(&self) -> Instant {
         self.first_ended_at
     }
@@ -94,7 +103,7 @@ impl AgreedTimers {
         }
     }
 
-    /// Learns the timers that were started since.
+    /// Begins to measure the timers that were started in the state since the last call.
     pub(crate) fn track_started(&mut self, state: &State, now: Instant) {
         let latest = state.last_timer_change();
         if self.followed == Some(latest) {
@@ -124,8 +133,8 @@ impl AgreedTimers {
 
     /// Learns the timers of a fetched state. Measurements in progress continue.
     pub(crate) fn resume(&mut self, state: &State, now: Instant) {
-        // This includes timers that ended earlier: their reports may have been dropped during the
-        // transfer.
+        // We look at all timers of the state again, even those that we have already measured to
+        // their end, because our reports for them may have been dropped during the state transfer.
         self.followed = None;
         self.track_started(state, now);
     }
@@ -138,7 +147,8 @@ impl AgreedTimers {
         self.cleaned_at = 2 * running.len() + MIN_CLEANED;
     }
 
-    /// Reports all ended timers again: reports count only in their epoch.
+    /// Makes this replica report all ended timers again, because a report counts only in the epoch
+    /// in which it was signed.
     pub(crate) fn begin_epoch(&mut self, state: &State) {
         self.report = None;
         for (id, timer) in state.timers_since(None) {
@@ -160,8 +170,8 @@ impl AgreedTimers {
         self.updated = now;
     }
 
-    /// Returns timers that have ended by this replica's clock, and forgets those that `is_open`
-    /// denies.
+    /// Removes the timers that have ended by this replica's clock, up to the limit of one report.
+    /// Returns those for which `is_open` says that the state still lacks our report.
     fn take_ended(&mut self, is_open: impl Fn(u64, Seq) -> bool) -> Vec<(u64, Seq)> {
         let mut ended = Vec::new();
         self.first_ended_at = self.updated;
@@ -186,8 +196,9 @@ impl AgreedTimers {
 }
 
 impl AgreedTimers {
-    /// Reports the timers that have ended, and an agreed time in the future. Returns the report, so
-    /// that this replica has it ordered like those of others.
+    /// Sends a report if timers have ended, or if the cluster's agreed time is far ahead of our
+    /// wall clock (TM-6). Returns the report, so that the caller can queue it for ordering like the
+    /// reports of other replicas.
     pub(crate) fn tick(
         &mut self,
         keys: &VotingKeys,
@@ -199,8 +210,10 @@ impl AgreedTimers {
         let now = replica.now;
         let max_pause = replica.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
 
-        // A faulty primary can fill the window again whenever it opens. So a full window is an
-        // outage only at the end of an epoch, or once it has lasted for a whole deadline.
+        // Nothing can be ordered while the window is full. But if that always paused the timers, a
+        // faulty primary could keep leases alive by filling the window whenever it opens. So a full
+        // window is an outage only at the end of an epoch, or once it has lasted for a whole
+        // deadline.
         let is_full = replica.executed >= replica.window_end;
         if !is_full || replica.window_end != self.window_end {
             self.had_room_at = now;
@@ -210,8 +223,9 @@ impl AgreedTimers {
             || now.since(self.had_room_at) >= deadline;
 
         // Clients cannot renew their leases while the cluster orders nothing. That time does not
-        // count, or each outage would cost them their locks (TM-4). A slow primary is no outage, or
-        // it could keep leases alive.
+        // count, or each outage would cost them their locks (TM-4). A primary that is merely slow
+        // does not count as an outage, because a faulty one could then keep leases alive by being
+        // slow.
         let is_connected = replica.may_vote
             && replica.views.is_active()
             && !replica.is_in_transfer
@@ -256,7 +270,8 @@ mod invariants {
                 fixed: window_end, had_room_at, measured, updated, heavy_batch_at, cleaned_at, followed, report_due,
                     first_ended_at;
             });
-            // Those above `cleaned_at` still run in the state, which limits them.
+            // Stopped timers are removed whenever there are more entries than `cleaned_at`. The
+            // remaining timers run in the state, which limits their number.
             inspection.holds(
                 "stopped timers are forgotten",
                 running.len() <= (*cleaned_at).max(MIN_CLEANED),

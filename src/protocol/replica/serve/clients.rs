@@ -16,8 +16,9 @@ use std::sync::Arc;
 
 /// Sends clients the results of their operations.
 ///
-/// A replica that lost its disk sends none. After another crash, it could restart from an older
-/// checkpoint, and then answer reads without the results that it had sent.
+/// A replica that lost its disk, and has no new voting key yet, sends no results. After another
+/// crash, it could restart from an older checkpoint, and then answer reads from a state that lacks
+/// writes which it had already confirmed.
 pub(crate) fn send_replies(
     answers: Vec<quorate_execution::OperationReply>,
     replica: &Observation<'_>,
@@ -39,8 +40,9 @@ pub(crate) fn send_replies(
     }
 }
 
-/// Tells a process which of its requests wait here, after all answers to its earlier messages
-/// (TR-2).
+/// Answers a client's marker with the list of its requests that wait in our pool. The answer leaves
+/// after our answers to all earlier messages of that process, so the process can tell which
+/// messages were lost, and not just delayed (TR-2).
 pub(crate) fn on_client_marker(
     from: ClientProcess,
     sent: Instant,
@@ -57,10 +59,11 @@ pub(crate) fn on_client_marker(
 /// Tells a client process how far this replica has executed, so that it can name a new session
 /// (CL-16).
 ///
-/// A session is named after a recent number, `born`, and sessions at or below the client's
-/// floor count as expired. `bound` keeps the new one well above the floor, so that the next
-/// eviction does not end it. This answer needs no read barrier: an old number can only make the
-/// process ask again.
+/// A session's id includes a recent sequence number, `born`. When a session is evicted, the
+/// client's *floor* rises to its `born`, and no session at or below the floor can be created any
+/// more. The process must choose `born` above `bound`, which is well above the floor, so that the
+/// next eviction does not make its new session expire. This answer needs no read barrier, because a
+/// stale number can only make the process ask again.
 pub(crate) fn on_session_query(
     from: ClientProcess,
     nonce: Nonce,
@@ -75,8 +78,9 @@ pub(crate) fn on_session_query(
     out.reply(from, ToClient::Session { nonce, epoch, executed, bound, view });
 }
 
-/// Tells a process the highest of these numbers that is acknowledged or expired (CL-12). If the
-/// process still needs such a number, it has not acknowledged it.
+/// Tells a process the highest of these request numbers that is acknowledged or expired, and so has
+/// no stored result (CL-12). A process acknowledges only results that it no longer needs, so if it
+/// still waits for this number, it can conclude that the number has expired.
 pub(crate) fn report_expiry(
     to: ClientProcess,
     session: SessionId,

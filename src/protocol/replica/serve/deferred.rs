@@ -34,7 +34,8 @@ impl DeferredAnswer {
         DeferredAnswer::to_query(client, move || (Work(0), make()))
     }
 
-    /// Creates an answer that also returns the work that the state has counted for it (WK-1).
+    /// Creates the answer to a client's query. `make` also returns the work (the counted cost of
+    /// execution) that the query took (WK-1).
     pub(crate) fn to_query(
         client: ClientProcess,
         make: impl FnOnce() -> (Work, Vec<ToClient>) + Send + 'static,
@@ -47,7 +48,7 @@ impl DeferredAnswer {
         DeferredAnswer::new(Remote::Client(client), make)
     }
 
-    /// Creates the next page of a stream, which also returns its work.
+    /// Creates the next page of a watch's stream. `make` also returns the work that the page took.
     pub(crate) fn page(
         client: ClientProcess,
         make: impl FnOnce() -> (Work, Page) + Send + 'static,
@@ -76,8 +77,8 @@ impl DeferredAnswer {
         self.to
     }
 
-    /// Whether it belongs to a watch. Pages must stay in order, but other answers may overtake
-    /// them.
+    /// Whether this answer is a page of a watch. Pages must stay in order, but other answers may
+    /// overtake them.
     pub fn is_page(&self) -> bool {
         self.is_page
     }

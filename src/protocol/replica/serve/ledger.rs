@@ -21,15 +21,15 @@ use std::sync::Arc;
 /// The records that a client wants from the archive in the replica's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveRange {
-    /// The batches above this number.
+    /// The client wants the batches above this number.
     pub after: Seq,
     /// The last batch that the client may get.
     pub last: Seq,
-    /// The checkpoint certificates above this number.
+    /// The client wants the checkpoint certificates above this number.
     pub certified: Seq,
     /// The end of the client's epoch, if it is known. Certificates from there on are left out.
     pub epoch_end: Option<Seq>,
-    /// No further batch follows after this many bytes.
+    /// The size limit of the response: once it has this many bytes, no further batch is added.
     pub bytes: usize,
 }
 
@@ -46,7 +46,8 @@ impl ArchiveRead {
         self.range
     }
 
-    /// The answer that this function reads from the log.
+    /// Creates the deferred answer to this query, which calls `read` to get the records from the
+    /// log.
     pub fn answer(
         self,
         read: impl FnOnce(ArchiveRange) -> LedgerResponse + Send + 'static,
@@ -74,7 +75,8 @@ pub(crate) fn on_ledger_query(
 ) {
     let response = match query {
         _ if !may_read_all(from.client, replica) => LedgerResponse::Forbidden,
-        // The rights in a wrong state prove nothing.
+        // Our state has diverged, so the client's rights in it may be wrong, too. We therefore send
+        // no data (LG-1).
         _ if replica.states.is_diverged() => LedgerResponse::Records(Vec::new().into()),
         LedgerQuery::State(epoch) => {
             LedgerResponse::Records(state_record(epoch, proofs, replica).into())
@@ -93,10 +95,12 @@ pub(crate) fn on_ledger_query(
             let records = if end.is_some_and(|end| end <= after) {
                 epoch_records(epoch, proofs)
             } else if after < last && replica.executable(after.next()).is_none() {
-                // The client verifies certificates for its epoch, and our log has others, too.
+                // The client can verify only certificates of its own epoch, but our log also has
+                // those of earlier epochs, so we skip them.
                 let certified = certified.max(start_of(epoch, proofs));
 
-                // The log is read later, and the next epoch may have begun by then.
+                // The log is read later, and may have certificates of the next epoch by then. So we
+                // pass on the end of the current epoch if we already know it.
                 let epoch_end = end.or(replica.epoch_end());
                 let range = ArchiveRange { certified, epoch_end, ..range };
                 return out.read_archive(ArchiveRead { to: from, nonce, range });
@@ -114,7 +118,7 @@ fn may_read_all(client: ClientId, replica: &Observation<'_>) -> bool {
     replica.executor.state().client(client).is_some_and(|client| client.rights.allow(&all))
 }
 
-/// The last number of an earlier epoch.
+/// The last sequence number of an epoch, or none if we have no proof that it has ended.
 fn end_of(epoch: Epoch, proofs: &[Arc<EpochProof>]) -> Option<Seq> {
     Some(proofs.get(usize::try_from(epoch.0).ok()?)?.certificate.seq())
 }

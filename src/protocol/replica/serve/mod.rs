@@ -30,10 +30,11 @@
 //!
 //! # Watches
 //!
-//! A watch is a **stream** of pages from each replica. The replica stores only a position and a
-//! credit for it, and makes each page from the history in the state ([`send_pages`]). So a slow
-//! client costs no memory, and a client that reconnects continues where it was. A stream needs no
-//! barrier: it may be late, but it never skips an event.
+//! A watch is a **stream** of pages of events from each replica. For each stream, the replica
+//! stores only a position and a credit (how many more bytes the client will accept), and makes each
+//! page from the history in the state ([`send_pages`]). So a slow client costs no memory, and a
+//! client that reconnects continues where it was. A stream needs no barrier: it may be late, but it
+//! never skips an event.
 //!
 //! # Invariants
 //!

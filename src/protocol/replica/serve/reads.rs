@@ -46,20 +46,21 @@ const MAX_QUERY_BYTES: usize = 16 << 20;
 /// Time after which a waiting query is dropped. Its client has sent an ordered read by then.
 const QUERY_TIMEOUT: Span = Span::seconds(10);
 
-/// The work after which a step answers no more waiting queries, so that they do not delay other
-/// inputs. Queries that wait for a change have as much again, and so do streams.
+/// One step of the event loop stops answering waiting queries after this much work, so that they do
+/// not delay other inputs. Parked reads and streams each have a separate budget of the same size.
 pub(super) const WORK_PER_STEP: Work = PLAIN_READ.times(64);
 
-/// The work of a plain read. The price of its message covers it (LI-2), and any query counts at
-/// least as much in a step.
+/// The work of a simple read. A client's rate limit is already charged this much for the message
+/// itself (LI-2). Each query counts at least this much towards `WORK_PER_STEP`.
 pub(super) const PLAIN_READ: Work = Work(16_000);
 
 /// A client's question that must wait for the read barrier.
 pub(crate) enum Query {
     /// A quorum read.
     Read(RequestNumber, Blob),
-    /// The unlisted key and the first number of a request. Its process is told if the key is still
-    /// unlisted (CL-12).
+    /// A request that was signed with a key that is not listed for its client: that key, and the
+    /// request's first number. We may only be behind, so we refuse the request only if the key is
+    /// still unlisted once we have executed up to the read barrier (CL-12).
     Refusal(PublicKey, RequestNumber),
 }
 
@@ -87,7 +88,7 @@ pub(crate) struct Reads {
     /// The highest number that may have been decided in each view. The read barrier is the highest
     /// of them. They are kept apart because a new-view can rule out only those of earlier views.
     barriers: BTreeMap<View, Seq>,
-    /// Waiting queries in order of arrival, and so of their barriers.
+    /// The waiting queries in order of arrival, which is also the order of their barriers.
     pending: VecDeque<PendingQuery>,
     /// Reads that have passed their barrier, and wait until this replica has the revision that they
     /// name.
@@ -141,7 +142,7 @@ impl Reads {
         self.streams.index.wake_oldest(|_| true);
     }
 
-    /// Returns since when a query waits for a number above this one.
+    /// Returns the arrival time of the oldest waiting query whose barrier is above `seq`.
     pub(crate) fn blocked_since(&self, seq: Seq) -> Option<Instant> {
         let first = self.pending.partition_point(|pending| pending.barrier <= seq);
         self.pending.get(first).map(|pending| pending.since)
@@ -175,8 +176,8 @@ impl Reads {
         executed: Seq,
         is_ruled_out: impl Fn(View, Seq) -> bool,
     ) {
-        // No entry can delay a read any more. Dropping them keeps the map from growing with each
-        // view.
+        // If we have executed up to the highest barrier, none of the barriers can delay a read any
+        // more. Dropping them keeps the map from growing with each view.
         if self.barrier() <= executed {
             self.barriers.clear();
         }
@@ -190,7 +191,8 @@ impl Reads {
         }
     }
 
-    /// Begins an epoch. The state at its start includes all earlier decisions.
+    /// Sets the read barrier to the first checkpoint of a new epoch, whose state includes
+    /// everything that was decided in earlier epochs.
     pub(crate) fn reset_barrier(&mut self, start: Seq) {
         self.barriers = BTreeMap::from([(View::FIRST, start)]);
         for pending in &mut self.pending {
@@ -221,7 +223,7 @@ impl Reads {
             && self.bytes + bytes <= MAX_QUERY_BYTES
     }
 
-    /// Counts a query that waits.
+    /// Adds a waiting query to the usage of its client and to the total.
     fn note_held(&mut self, pending: &PendingQuery) {
         let bytes = pending.query.bytes();
         let (count, client_bytes) = self.usage.entry(pending.from.client).or_default();
@@ -230,7 +232,7 @@ impl Reads {
         self.bytes += bytes;
     }
 
-    /// Counts a query that does not wait any more.
+    /// Subtracts a query that no longer waits from the usage of its client and from the total.
     fn note_released(&mut self, pending: &PendingQuery) {
         let bytes = pending.query.bytes();
         self.bytes -= bytes;
@@ -329,8 +331,8 @@ impl Reads {
         }
     }
 
-    /// Answers a query that has arrived at this time, or keeps it until the data changes. Returns
-    /// the work that this took.
+    /// Answers a query that has passed its barrier, or parks it if it names a revision that we
+    /// lack. `since` is its time of arrival. Returns the work that this took.
     fn answer_query(
         &mut self,
         from: ClientProcess,
@@ -427,7 +429,8 @@ mod invariants {
                 nested: parked, streams;
                 fixed: bytes;
             });
-            // A replica keeps one for each view that it enters while it is behind.
+            // A replica keeps one barrier for each view that it enters while its execution is
+            // behind.
             inspection.at_most("read barriers", barriers.len(), 100);
             inspection.at_most("waiting reads", pending.len(), MAX_QUERIES);
             inspection.at_most("reads that wait for a change", parked.len(), MAX_PARKED);

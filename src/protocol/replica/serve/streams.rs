@@ -1,13 +1,14 @@
 //! The streams of watches (RD-8, RD-12, RD-13).
 //!
-//! A stream is a position and a credit. Its pages come from the history in the state, so a slow
-//! client costs no memory. The client opens a stream with a **grant**, and repeats that to say how
-//! far it has got and how many more bytes it will take. Both sides count the bytes since the stream
-//! began, as TCP does, so a repeated grant gives no extra credit.
+//! For each stream, the replica keeps only a position in the history and a **credit**: the bytes
+//! that it may still send. The stream's **pages** of events come from the history in the state, so
+//! a slow client costs no memory. The client opens a stream with a **grant** of credit, and sends
+//! further grants to say how far it has got and how many more bytes it will take. Both sides count
+//! the bytes since the stream began, as TCP does, so a duplicate grant gives no extra credit.
 //!
-//! The event loop makes cheap pages itself. The worker makes the others, and the replica does not
-//! learn where they end. So a deferred page uses up all credit, and the client's next grant tells
-//! the position.
+//! The event loop makes cheap pages itself. Expensive pages are **deferred** to a worker thread,
+//! and the replica does not learn where they end. So a deferred page uses up all credit, and the
+//! stream pauses until the client's next grant names the new position.
 //!
 //! Pages are not paid from the budget for the client's requests. Otherwise watches that catch up
 //! would use it up, and the client's lease renewals would wait until it has lost its locks.
@@ -31,25 +32,25 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum streams, and bytes of their topics, of one client.
 const LIMIT_EACH: Usage = Usage { streams: 1_024, bytes: 2 << 20 };
 
-/// The same for all clients.
+/// Maximum streams, and bytes of their topics, of all clients together.
 const LIMIT: Usage = Usage { streams: 1 << 14, bytes: 32 << 20 };
 
-/// The work above which a page is deferred.
+/// A page that takes more work than this is left to the worker thread.
 const MAX_INLINE_WORK: Work = Work(WORK_PER_STEP.0 / 2);
 
 /// The event loop spends at most one sixteenth of its time on the pages of a client. The worker
 /// makes the others.
 const INLINE_SHARE: u64 = 16;
 
-/// How far a client's pages may run ahead of that share.
+/// The burst that the rate limit of `INLINE_SHARE` allows each client.
 const INLINE_RESERVE: Span = Span::milliseconds(250);
 
-/// The work that uses one byte of credit. It bounds what a stream costs before the client must ask
-/// for more.
+/// Finding events also uses credit: one byte for this much work. This bounds the CPU time that a
+/// stream can take before the client must send another grant.
 const WORK_PER_CREDIT: u64 = 8;
 
-/// Average time between two pages of one client that no grant has asked for. Later pages have more
-/// events each.
+/// The rate limit for a client's pages, as the minimum average time between two of them. Pages that
+/// answer a grant are exempt. A page that is delayed by this limit carries more events instead.
 const PAGE_INTERVAL: Span = Span::microseconds(250);
 
 /// Delayed pages leave together, at multiples of this time.
@@ -73,7 +74,8 @@ impl Usage {
 #[derive(Default)]
 struct Rates {
     pages: RateLimit,
-    /// The work beyond that of a plain read, which `pages` covers.
+    /// Limits the work of making pages. Only the work above `PLAIN_READ` counts for each page,
+    /// because the limit in `pages` already bounds the rest.
     inline_work: RateLimit,
 }
 
@@ -84,10 +86,10 @@ struct Stream {
     position: Position,
     /// The credit that all pages so far have used.
     spent: u64,
-    /// The stream has credit while it has spent less than this.
+    /// The value of `spent` at which the stream runs out of credit.
     limit: u64,
-    /// Whether large events go out in full. Otherwise only their digests do, because other replicas
-    /// carry them (RD-13).
+    /// Whether the client has chosen this replica to send large events in full. Otherwise we send
+    /// only their digests, because the client gets the full events from other replicas (RD-13).
     is_carrier: bool,
     /// The arrival of the last grant; none if the client has cancelled the stream.
     granted: Option<Instant>,
@@ -95,9 +97,9 @@ struct Stream {
     owes_page: bool,
     /// Whether a deferred page may be on its way. Later pages must not overtake it.
     is_deferred: bool,
-    /// When it may send its next page, if that was delayed.
+    /// When the stream may send its next page, if the client's rate limit has delayed that page.
     turn: Option<Instant>,
-    /// Its entry in the index.
+    /// The id of this stream in `Streams::index`.
     entry: WatchId,
 }
 
@@ -105,13 +107,16 @@ struct Stream {
 #[derive(Default)]
 pub(super) struct Streams {
     all: BTreeMap<StreamKey, Stream>,
-    /// Has each stream once, since its last grant. A stream without credit waits for no key.
+    /// Finds the streams that wait for a changed key. Each stream has one entry, which is dated
+    /// with its last grant so that expired streams can be found, too. A stream without credit waits
+    /// for no key.
     pub(super) index: Watches<StreamKey>,
     usage: BTreeMap<ClientId, Usage>,
     total: Usage,
-    /// Of the clients that have streams.
+    /// The rate limits of the clients that have streams.
     rates: BTreeMap<ClientId, Rates>,
-    /// The streams that wait for their turn.
+    /// The streams whose next page is delayed by the rate limit, each with the time at which it may
+    /// be sent.
     delayed: BTreeSet<(Instant, StreamKey)>,
 }
 
@@ -120,7 +125,7 @@ impl Streams {
         self.all.len()
     }
 
-    /// Returns when the next delayed stream has its turn.
+    /// Returns the earliest time at which a delayed stream may send its page.
     pub(super) fn next_turn(&self) -> Option<Instant> {
         self.delayed.first().map(|(turn, _)| *turn)
     }
@@ -135,8 +140,9 @@ impl Streams {
 
     /// Whether a woken stream may send a page now. If not, it is woken again when it may.
     ///
-    /// A grant pays only for the page that answers it (LI-2), and one write can wake all streams of
-    /// a client.
+    /// A client's budget for messages is charged for each grant (LI-2), but that covers only the
+    /// page that answers the grant. Other pages need their own rate limit, because one write can
+    /// wake all streams of a client.
     fn take_turn(&mut self, key: StreamKey, stream: &mut Stream, now: Instant) -> bool {
         if stream.turn.is_none() && !stream.owes_page {
             let rate = &mut self.rates.entry(key.0.client).or_default().pages;
@@ -195,11 +201,12 @@ impl Streams {
             stream.limit = spent;
         }
 
-        // A deferred page has arrived once the client has counted its credit.
+        // If the client reports as much spent credit as we have counted, it has received our
+        // deferred page, so later pages can no longer overtake that page.
         stream.is_deferred &= spent < stream.spent;
 
-        // The client may be ahead of this stream, thanks to the other replicas. Then we skip what
-        // it has.
+        // The client may be ahead of this stream, because other replicas have sent it the events
+        // already. Then we skip those events.
         stream.position = stream.position.max(position);
         stream.spent = stream.spent.max(spent);
         stream.limit = stream.limit.max(spent.saturating_add(credit.min(MAX_CREDIT)));
@@ -258,8 +265,8 @@ impl Streams {
         }
     }
 
-    /// Puts an examined stream back, until one of these keys changes. Without keys, it is examined
-    /// again.
+    /// Puts a stream back after it was examined. It sleeps until a key in one of the `awaited`
+    /// ranges changes. If `awaited` is `None`, it has more to send, and is woken again at once.
     fn put_back(&mut self, key: StreamKey, stream: Stream, granted: Instant, awaited: Awaited) {
         let has_more = awaited.is_none();
         let entry = self.index.add(key, granted, awaited.unwrap_or_default());
@@ -273,7 +280,8 @@ impl Streams {
 /// See [`TopicChanges::awaited`].
 type Awaited = Option<Vec<KeyRange>>;
 
-/// No change of a key continues the stream.
+/// An empty list of key ranges, for a stream that no change of the data should wake, for example
+/// because it needs a new grant first.
 const AWAITS_GRANT: Awaited = Some(Vec::new());
 
 impl Reads {
@@ -289,7 +297,8 @@ impl Reads {
         let position = grant.from;
         let result = self.streams.grant(from, grant, replica.now);
         if result == Err(Reject::NotReady) {
-            // There is no room for the stream, so the client must order its pages (RD-8).
+            // We have no room for another stream, so we refuse it. If enough replicas refuse, the
+            // client fetches its pages with ordered requests instead (RD-8).
             let epoch = replica.epoch.number();
             let events = List::default();
             let through = position.through;
@@ -342,8 +351,10 @@ impl Reads {
         let max_bytes =
             stream.limit.saturating_sub(spent).min(replica.epoch.parameters.result_bytes);
         if max_bytes == 0 {
-            // Each grant gets a page, so that the client can see a gap. It takes the same path as a
-            // deferred page, or it would overtake that and look like one.
+            // Even without credit, we answer each grant with an empty page, whose position shows
+            // the client whether it has missed a page. If a deferred page may be on its way, the
+            // empty page must take the same path. Otherwise it could overtake the deferred page,
+            // and the client would think that one lost.
             if owes_page && stream.is_deferred {
                 out.defer_answer(DeferredAnswer::page(to, move || (Work(0), empty)));
             } else if owes_page {
@@ -362,7 +373,8 @@ impl Reads {
             stream.is_deferred = true;
             let topic = stream.topic.clone();
             let empty = Page { spent: stream.spent, ..empty };
-            // A page may have to pass all changes of the largest operation.
+            // To make progress, a page may have to scan all the changes of one operation, so it may
+            // take as much work as the largest operation.
             let cap = Work::of_time(replica.epoch.parameters.operation_work);
             out.defer_answer(DeferredAnswer::page(to, move || {
                 let (changes, work) = read(&topic, cap).unwrap_or((None, cap));
@@ -371,7 +383,8 @@ impl Reads {
             return (AWAITS_GRANT, if may_work_inline { MAX_INLINE_WORK } else { Work(0) });
         };
         let mut page = fill_page(empty, changes.as_ref(), is_carrier);
-        // An empty answer to a grant is free, so that it causes no further grant.
+        // An empty page that answers a grant uses no credit. Otherwise the client would send
+        // another grant to replace that credit, which we would have to answer in turn.
         if !owes_page || !page.events.is_empty() {
             page.spent = spent.saturating_add(page.cost().max(work.0 / WORK_PER_CREDIT));
         }
@@ -384,7 +397,8 @@ impl Reads {
     }
 }
 
-/// Adds changes to an empty page. Without changes, the page is a refusal.
+/// Adds the events of `changes` to an empty page. If `changes` is `None`, because the query was
+/// refused, marks the page as a refusal.
 fn fill_page(empty: Page, changes: Option<&TopicChanges>, is_carrier: bool) -> Page {
     let Some(TopicChanges { events, through, .. }) = changes else {
         return Page { is_refused: true, ..empty };

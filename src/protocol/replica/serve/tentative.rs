@@ -17,8 +17,9 @@
 //! and is simply dropped if it has guessed wrong. A copy shares almost all its memory with the real
 //! state.
 //!
-//! The shadow executes one batch at a time, in a [`Chore`]. So no batch, however heavy, delays a
-//! vote or a timer twice.
+//! The shadow executes one batch at a time, in a [`Chore`] on another thread. Otherwise a heavy
+//! batch would block the event loop twice, once for the shadow and once for the real state, and
+//! delay votes and timers each time.
 
 use crate::observation::Observation;
 use crate::{Chore, Effects, Input};
@@ -30,10 +31,11 @@ use quorate_state::Work;
 use std::collections::BTreeMap;
 use std::{fmt, mem};
 
-/// A replica is busy if its batches count more work than this fraction of the time.
+/// A replica sends tentative replies only while the work of its batches takes less than
+/// `1 / BUSY_FRACTION` of its time, because the shadow executes each batch a second time (TE-5).
 ///
-/// The fraction also keeps tentative replies below about 2,000 per second. A client that gets them
-/// from only one replica must not take them for a flood (LI-7).
+/// This limit also keeps tentative replies below about 2,000 per second. That matters because a
+/// client that gets them from only one replica might otherwise mistake them for a flood (LI-7).
 const BUSY_FRACTION: u64 = 64;
 
 /// The time over which the work is averaged.
@@ -43,13 +45,15 @@ const RESERVE: Span = Span::seconds(1);
 #[derive(Clone)]
 struct Shadow {
     executor: Executor,
-    /// The replica has signed a commit for each of these batches in this epoch and view.
+    /// The epoch and view in which the replica has signed a commit for each batch that the shadow
+    /// has executed.
     epoch: Epoch,
     view: View,
-    /// The hash chain after each of them, and before the first. It shows whether the real state has
-    /// executed the same batches.
+    /// The hash chain of executed batches, at the time of the copy and after each batch since.
+    /// Comparing it with the real state's chain shows whether both have executed the same batches.
     chains: BTreeMap<Seq, Digest>,
-    /// The shadow keeps all data that the real state replaces, so it is copied anew from here on.
+    /// The shadow is dropped once the real state has executed this number. A long-lived copy would
+    /// keep all the data in memory that the real state has overwritten since.
     expires: Seq,
 }
 
@@ -65,7 +69,8 @@ impl Shadow {
         }
     }
 
-    /// Whether the shadow is the real state, plus batches that were committed in this view (TE-4).
+    /// Whether the shadow is still usable: it has not expired, and it equals the real state plus
+    /// further batches for which this replica has sent commits in this view (TE-4).
     fn continues(&self, real: &Executor, epoch: Epoch, view: View) -> bool {
         self.epoch == epoch
             && self.view == view
@@ -77,8 +82,9 @@ impl Shadow {
         let executed = self.executor.execute(digest, batch.as_ref());
         self.chains.insert(self.executor.executed(), self.executor.agreed().chain);
 
-        // A large result takes longer to send twice than the saved delay. A refusal for lack of
-        // room ends no operation.
+        // Large results get no tentative reply, because sending them twice would take longer than
+        // the message delay that it saves. Nor do refusals for lack of room in the session, because
+        // the operation then stays open and the client has to wait anyway.
         let mut answers = executed.answers;
         answers.retain(|answer| match &answer.outcome {
             ReplyOutcome::Executed(result) => result.len() <= SMALL_BYTES,
@@ -109,17 +115,19 @@ enum Place {
     Nowhere,
     Here(Box<Shadow>),
     InChore,
-    /// It is dropped when it returns.
+    /// A chore has the shadow, but we no longer want it, and drop it when the chore returns.
     InAbandonedChore,
 }
 
-/// The shadow, and whether it pays to have one (TE-5).
+/// The shadow, and the measurements that decide whether tentative replies are worth their cost:
+/// agreement must be slow, and this replica nearly idle (TE-5).
 #[derive(Default)]
 pub(crate) struct Tentative {
     place: Place,
     is_distant: bool,
     load: RateLimit,
-    /// The work of the batches up to here is in `load`, from the shadow or from the real state.
+    /// The last batch whose work was added to `load`. Both the shadow and the real state execute
+    /// each batch, but its work must count only once.
     counted_through: Seq,
 }
 
@@ -136,7 +144,8 @@ impl Tentative {
     }
 
     fn count(&mut self, work: Work, now: Instant) {
-        // Without a limit, an hour of load would count for days.
+        // We stop adding work once the load is well above the limit. Work is multiplied by
+        // `BUSY_FRACTION`, so an hour of load would otherwise turn tentative replies off for days.
         if self.load.excess(now, RESERVE.times(2)) == Span::ZERO {
             self.load.charge(now, work.times(BUSY_FRACTION).time());
         }
@@ -158,8 +167,9 @@ impl Tentative {
 
     /// Lets the shadow execute its next batch, if this replica has signed a commit for it (TE-1).
     pub(crate) fn advance_shadow(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        // A tentative reply lets the client go on, so its sender must also hold back later reads
-        // (RD-3), and have a state that it trusts.
+        // A client treats its write as complete once it has enough tentative replies, so its later
+        // reads must see the write. We therefore send such replies only while we may answer reads,
+        // which means that we know our read barrier (RD-3) and trust our state.
         if !self.pays(replica.now) || !replica.may_answer_reads() {
             return self.drop_shadow(out);
         }
@@ -184,7 +194,8 @@ impl Tentative {
         let shadow = match mem::replace(&mut self.place, Place::InChore) {
             Place::Here(shadow) => *shadow,
             _ => {
-                // A faulty primary can make us drop one shadow after another.
+                // Copying the state counts as load, because a faulty primary can make us drop one
+                // shadow after another, and so make us copy again and again.
                 self.count(replica.executor.state().work_of_copy(), replica.now);
                 Shadow::of(replica.executor, epoch, view)
             }
@@ -208,7 +219,9 @@ impl Tentative {
         let is_wanted = matches!(self.place, Place::InChore);
         if is_wanted && seq > replica.executed && self.pays(replica.now) {
             for answer in answers {
-                // We may have left the shadow's view since. Its commits still hold, but only there.
+                // The reply names the shadow's view, even if we have left that view since. It
+                // stands for our commits in that view, and commits of different views must not be
+                // counted together.
                 let reply = Reply {
                     client: answer.to.client,
                     number: answer.number,
@@ -218,8 +231,9 @@ impl Tentative {
                     outcome: answer.outcome,
                 };
 
-                // Like each reply, it waits for the sync. It relies not only on the commits above
-                // our executed number: we may have decided that one by our own unsynced commit.
+                // Like any reply, this one is sent only after the log is synced. It is not enough
+                // that our commits for the shadow's batches are on disk: we may have decided the
+                // last batch of the real state by counting a commit of ours that is not synced yet.
                 out.reply(answer.to, ToClient::Tentative(reply, shadow.epoch));
             }
         }
@@ -255,7 +269,8 @@ mod invariants {
                 fixed: is_distant, load, counted_through;
             });
             if let Place::Here(shadow) = place {
-                // An interval is at most a window, and the shadow runs at most another one ahead.
+                // The shadow expires after one checkpoint interval, which is at most a window, and
+                // it runs at most another window ahead of the real state.
                 inspection.at_most(
                     "batches of the shadow",
                     shadow.chains.len(),

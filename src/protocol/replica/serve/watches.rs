@@ -1,18 +1,19 @@
 //! The streams and queries that wait for a change, indexed by the keys that they wait for (RD-8).
 //!
-//! A changed key finds its watches in logarithmic time. All other watches cost nothing.
+//! When a key changes, an interval tree finds the watches for that key in logarithmic time, without
+//! visiting the others.
 
 use quorate_core::types::Instant;
 use quorate_state::KeyRange;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The arrival of a watch, and a number that makes it unique.
+/// Identifies a watch by its time of arrival, and by a counter that makes the id unique.
 pub(super) type WatchId = (Instant, u64);
 
 pub(super) struct Watches<T> {
     idle: BTreeMap<WatchId, (T, Vec<KeyRange>)>,
-    /// The ranges of the idle watches.
+    /// An index of the key ranges for which the idle watches wait.
     index: Subtree,
     /// The watches that must be examined again.
     woken: VecDeque<T>,
@@ -52,8 +53,8 @@ impl<T> Watches<T> {
         }
     }
 
-    /// Wakes the watches whose time of arrival meets a condition, which must hold for all earlier
-    /// times, too.
+    /// Wakes the oldest watches, for as long as `is_due` holds for their time of arrival. If
+    /// `is_due` holds for one time, it must also hold for all earlier times.
     pub(super) fn wake_oldest(&mut self, is_due: impl Fn(Instant) -> bool) {
         while let Some(id) = self.idle.keys().next().filter(|(since, _)| is_due(*since)) {
             self.wake_watch(*id);
@@ -174,8 +175,9 @@ fn find(mut tree: &Subtree, key: &[u8]) -> Option<WatchId> {
         if node.range.contains(key) {
             return Some(node.watch);
         }
-        // If a range on the left ends after the key but does not contain it, all on the right begin
-        // after it.
+        // If some range in the left subtree ends after the key, we need to search only there.
+        // Either that range contains the key, or it begins after the key, and then so do all ranges
+        // in the right subtree.
         let [left, right] = &node.children;
         let ends_later = left.as_ref().is_some_and(|left| left.last_ending.is_before_end(key));
         tree = if ends_later { left } else { right };
@@ -199,7 +201,7 @@ mod invariants {
         tree.as_ref().map_or(0, |node| 1 + node.children.iter().map(count_nodes).sum::<usize>())
     }
 
-    /// The owner limits the number of watches.
+    /// The number of watches is not checked here, because the type that owns them limits it.
     impl<T> Invariants for Watches<T> {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Watches {

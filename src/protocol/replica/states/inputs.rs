@@ -1,4 +1,4 @@
-//! All that can happen to a state: in execution, at the peers, on the disk, and at a start.
+//! The inputs of `States`: events from execution, from peers, from the disk, and during a start.
 
 use super::{Condition, Fetched, Output, OwnState, Stage, States};
 use crate::Save;
@@ -10,7 +10,7 @@ use std::mem;
 impl States {
     // Execution.
 
-    /// Counts the effort to execute a batch again (CP-7).
+    /// Adds the effort that replaying an executed batch after a restart would take (CP-7).
     pub(crate) fn on_executed(&mut self, effort: u64) {
         self.effort += effort;
     }
@@ -22,7 +22,7 @@ impl States {
         self.outputs.push_back(Output::Hash(seq, tree));
     }
 
-    /// Continues with the states up to a checkpoint, which was just hashed.
+    /// Notes that the states up to this checkpoint are hashed, so that they can become durable.
     pub(crate) fn on_hashed(&mut self, seq: Seq) {
         for (_, own) in self.own.range_mut(..=seq) {
             if own.stage == Stage::Hashing {
@@ -36,7 +36,8 @@ impl States {
         self.own.insert(seq, OwnState { stage, tree, effort: self.effort });
     }
 
-    /// Gives up the states from a number on. The disk then has nothing that leads to later ones.
+    /// Marks the states from `seq` on as possibly wrong. Also forgets the saved states, so that no
+    /// later state counts as durable until a new one has been saved.
     fn suspect_from(&mut self, seq: Seq) {
         for (_, own) in self.own.range_mut(seq..) {
             own.stage = Stage::Suspect;
@@ -46,7 +47,7 @@ impl States {
 
     // The peers.
 
-    /// Takes a certificate if it is the highest so far. Returns whether it is.
+    /// Stores a checkpoint certificate if it is the highest so far. Returns whether it was stored.
     pub(crate) fn on_certificate(&mut self, certificate: Verified<CheckpointCertificate>) -> bool {
         if certificate.seq() <= self.highest_certified() {
             return false;
@@ -78,16 +79,17 @@ impl States {
         self.epoch_end = epoch_end;
         self.add(seq, tree, Stage::Hashed);
 
-        // A higher certificate may have displaced this one during the transfer. Without it, a
-        // replica that fetches more slowly than its peers advance would never move its window.
+        // We store the certificate again, because a higher one may have displaced it during the
+        // transfer. Without it, the fetched checkpoint could not become stable, and a replica that
+        // fetches more slowly than its peers advance would never move its window.
         if seq > self.stable {
             self.certificates.insert(seq, certificate);
         }
         self.continue_from(seq);
     }
 
-    /// Saves a certified state in place of all that wait for the disk (SY-4). Later ones become
-    /// durable only when it is there (CP-6).
+    /// Saves the certified state at `seq`, and drops the earlier states that are not durable yet
+    /// (SY-4). Later states become durable only once this one is on disk (CP-6).
     fn continue_from(&mut self, seq: Seq) {
         self.fetched = Fetched { seq, has_lacked_room: false };
         self.saved.forget_all();
@@ -98,11 +100,12 @@ impl States {
 
     // The disk.
 
-    /// Returns the stable state for saving, if a start would have to replay this much to reach it
-    /// (CP-7).
+    /// Returns the stable state for saving, if a restart would need a replay effort of at least
+    /// `limit` to reach it (CP-7).
     ///
-    /// Call this after the start and after each input, and not only when a checkpoint changes:
-    /// while saving is overdue, none may ever change again.
+    /// Call this after the start and after each input, and not only when the stable checkpoint
+    /// moves. While saving is overdue, no further checkpoint becomes stable, so a caller that
+    /// waited for one would never begin the save.
     pub(crate) fn take_due_save(&mut self, limit: u64) -> Option<Save> {
         let is_due = !self.is_diverged() && self.saved.is_due(self.stable_state()?, limit);
         is_due.then(|| self.begin_saving(self.stable))
@@ -121,7 +124,8 @@ impl States {
 
     /// Lets a later state take the place of a fetched one that does not fit on the disk (SY-4).
     ///
-    /// Within its window, this replica computes that state itself. Otherwise it will fetch one.
+    /// If the later checkpoint is within our window, we compute its state by executing batches.
+    /// Otherwise we will fetch it.
     pub(crate) fn on_no_room(&mut self) {
         if self.is_fetched_state_saved() || self.is_diverged() {
             return;
@@ -133,7 +137,8 @@ impl States {
         }
     }
 
-    /// Has a state saved that replaces the log up to a number, where it is damaged (ST-13).
+    /// Handles damage in the log up to `seq`: arranges to save a state at or above that number, so
+    /// that a restart no longer needs the damaged records (ST-13).
     pub(crate) fn on_log_damaged(&mut self, seq: Seq) {
         self.saved.require(seq);
 
@@ -144,7 +149,9 @@ impl States {
 
     /// Gives up all states, because one of their values is wrong (ST-14).
     ///
-    /// Unlike after another divergence, even a state with the certified digest may have that value.
+    /// After an ordinary divergence, we keep the states that match their certificates. Here we
+    /// cannot, because a state's digest is computed from the stored digests of its values, so even
+    /// a state with the certified digest may contain the wrong value.
     pub(crate) fn on_wrong_value(&mut self) {
         if self.has_wrong_value() {
             return;
@@ -160,8 +167,9 @@ impl States {
 
     /// Notes the certificate with which a later epoch begins.
     ///
-    /// Unless we have saved that state, the log keeps what follows our last certified one. So a
-    /// rescue can use this disk while we fetch (EP-8).
+    /// If this certifies our latest saved state, the log before that state may be deleted.
+    /// Otherwise the log keeps all that follows our last certified state, so that the cluster could
+    /// still be restored from this disk while we fetch the new state (EP-8).
     pub(crate) fn on_epoch_proof(&mut self, start: &CheckpointCertificate) {
         self.saved.on_certificate(start);
     }
@@ -176,8 +184,9 @@ impl States {
             epoch_start: start,
             stable: start,
             window,
-            // A replica that lags may go from one epoch to the next without a stable checkpoint in
-            // between. It must not keep a state of each.
+            // A replica that lags may pass through several epochs without getting a stable
+            // checkpoint in any of them. We raise `oldest_needed` here too, or it would keep one
+            // state for each of these epochs.
             oldest_needed: self.stable.min(self.last_durable()),
             own: mem::take(&mut self.own),
             saved: mem::take(&mut self.saved),
@@ -189,21 +198,25 @@ impl States {
         self.delete_unneeded();
     }
 
-    // A start, in the order of its steps (ST-7).
+    // The steps of a start, in the order in which they are called (ST-7).
 
-    /// Takes the stable checkpoint of the log.
+    /// Restores the stable checkpoint from its certificate in the log.
     pub(crate) fn restore_stable(&mut self, certificate: Verified<CheckpointCertificate>) {
         self.stable = certificate.seq();
         self.certificates.insert(certificate.seq(), certificate);
     }
 
-    /// Takes a state that is on disk, unless the log has led to another one. Returns whether it did.
+    /// Restores a state that was saved on disk, unless it may be uncertified and replaying the log
+    /// has produced a different state. Returns whether the saved state is used.
     ///
-    /// An uncertified state may be the work of another release. With it, this replica would stay on
-    /// its side of a split, whichever release it runs (CP-10).
+    /// An uncertified state may have been computed by another software release, which executes
+    /// differently. If we kept it, this replica would stay on its side of the resulting split,
+    /// whichever release it runs now (CP-10).
     pub(crate) fn restore_saved(&mut self, seq: Seq, tree: Tree, epoch_end: Option<Seq>) -> bool {
-        // We save a state of our own before it is stable only if we must (CP-6), and then the
-        // replayed one will overwrite it. Any other was fetched, so a quorum has certified it.
+        // We save a state that we have computed before it is stable only where `must_save` demands
+        // that (CP-6). Such a state may be uncertified, so the replayed state wins if they differ.
+        // Any other saved state above the stable checkpoint was fetched, so a quorum has certified
+        // it.
         let may_be_own = self.saved.must_save(seq, epoch_end == Some(seq));
         if may_be_own && self.digest(seq).is_some_and(|replayed| replayed != tree.digest()) {
             assert!(seq > self.stable, "a start computes no saved state up to the stable one");
@@ -233,7 +246,7 @@ impl States {
         }
     }
 
-    /// Continues with the restored states.
+    /// Ends the start, and makes the restored states durable where possible.
     pub(crate) fn on_started(&mut self, epoch_end: Option<Seq>) {
         self.epoch_end = epoch_end;
         self.make_states_durable();

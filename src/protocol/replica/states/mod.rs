@@ -1,8 +1,9 @@
 //! This replica's states at checkpoints, from hashing to deletion (CP-1, CP-2, CP-5 to CP-10).
 //!
-//! Others forget their votes because of our signature on a state. So we may sign it only if it
-//! would survive a crash, and must not go on from it if a quorum has signed another one. [`States`]
-//! decides both. Like the agreement, it takes inputs, and [`States::poll`] returns what to do.
+//! Replicas delete their votes up to a checkpoint once a quorum has signed its state. So we may
+//! sign a state only if it would survive a crash, and must not continue from it if a quorum has
+//! signed a different one. [`States`] decides both. Like the agreement, it takes inputs, and
+//! [`States::poll`] returns what to do.
 //!
 //! # The stages of a state
 //!
@@ -17,18 +18,19 @@
 //!                       it may be wrong, and is deleted
 //! ```
 //!
-//! Usually, the log makes a state durable as soon as it is hashed. `saved` says when it must be
-//! written itself.
+//! Usually, a state is durable as soon as it is hashed, because a restart could compute it again
+//! from the log. The module `saved` decides when the state itself must be written to disk.
 //!
-//! A certificate may come at any stage: at a slow replica, even before the state. If the two
-//! differ, this replica has **diverged**. It then executes and signs nothing, and keeps its window,
-//! until it has fetched a certified state.
+//! A checkpoint certificate may arrive at any stage, and at a slow replica even before the state
+//! exists. If their digests differ, this replica has **diverged**. It then executes and signs
+//! nothing, and does not move its window, until it has fetched a certified state.
 //!
 //! # Invariants
 //!
 //! - Only a durable state is signed, or becomes stable.
-//! - No input deletes a state or a certificate. Each records what has happened, and
-//!   [`States::delete_unneeded`] alone decides what stays. So no way out can forget an entry.
+//! - No input deletes a state or a certificate. Each input only records what has happened, and
+//!   [`States::delete_unneeded`] alone decides what stays. So no code path can leak an entry by
+//!   forgetting to delete it.
 //!
 //! | file | content |
 //! | --- | --- |
@@ -63,13 +65,14 @@ pub(crate) enum Output {
     Vote,
     /// Move the window to this checkpoint.
     MakeStable(Verified<CheckpointCertificate>),
-    /// Report that our own state differs from this certified one, and fetch that.
+    /// Report that our own state differs from this certificate, and fetch the certified state.
     Diverged { certificate: Verified<CheckpointCertificate>, own: Digest },
-    /// Report a wrong value, and give up all that shares memory with our states.
+    /// Report that a stored value does not match its digest. Also drop the states lent to peers and
+    /// any running state transfer, because they may share that value with our states.
     WrongValue,
     /// Fetch the latest certified state, unless a transfer is running.
     FetchLatest,
-    /// Let the log delete what the saved state replaces.
+    /// Compact the log, which may delete the records that the saved state makes unnecessary.
     Compact,
     /// Free these states on another thread.
     Free(Vec<Tree>),
@@ -77,13 +80,13 @@ pub(crate) enum Output {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Another thread computes its digest.
+    /// Another thread is computing the state's digest.
     Hashing,
-    /// A crash would lose it.
+    /// The state's digest is known, but a crash would still lose the state.
     Hashed,
-    /// A start can reproduce it from this replica's disk.
+    /// After a restart, this replica could reproduce the state from its own disk.
     Durable,
-    /// It may descend from a wrong state.
+    /// The state may have been computed from a wrong state, and will be deleted.
     Suspect,
 }
 
@@ -91,7 +94,8 @@ enum Stage {
 struct OwnState {
     stage: Stage,
     tree: Tree,
-    /// The effort of all batches that this process had executed by then.
+    /// The total replay effort (see `effort_of`) of the batches that this process had executed when
+    /// it reached this state.
     effort: u64,
 }
 
@@ -111,9 +115,9 @@ impl OwnState {
 enum Condition {
     #[default]
     Sound,
-    /// It descends from a state that differs from the certified one (CP-5).
+    /// The state was computed from one that differs from its checkpoint certificate (CP-5).
     Diverged,
-    /// One of its values does not match the digest that is stored with it (ST-14).
+    /// A value in the state does not match the digest that is stored with it (ST-14).
     WrongValue,
 }
 
@@ -121,7 +125,7 @@ enum Condition {
 #[derive(Clone, Copy, Default)]
 struct Fetched {
     seq: Seq,
-    /// Whether the disk has had no room since.
+    /// Whether a save has failed for lack of disk space since this state was fetched.
     has_lacked_room: bool,
 }
 
@@ -136,18 +140,20 @@ pub(crate) struct States {
     fetched: Fetched,
 
     epoch_start: Seq,
-    /// The last number of the epoch, if one of our states fixes it.
+    /// The last sequence number of the epoch, once one of our states has determined it.
     epoch_end: Option<Seq>,
-    /// The certificate for that number, once its state is durable.
+    /// The certificate for the checkpoint `epoch_end`, once our state there is durable.
     last_certificate: Option<Verified<CheckpointCertificate>>,
     window: u64,
     stable: Seq,
-    /// Usually the stable checkpoint before the current one, because peers may still fetch it.
+    /// The oldest checkpoint whose state we keep. This is usually the previous stable checkpoint,
+    /// because peers may still be fetching that state.
     oldest_needed: Seq,
 
-    /// The effort to execute all batches again that this process has executed (CP-7).
+    /// The total replay effort of the batches that this process has executed: an estimate of what
+    /// executing them again after a restart would cost (CP-7).
     effort: u64,
-    /// The effort that a start should not exceed.
+    /// The replay effort that a restart should not exceed.
     replay_bytes: u64,
 
     is_comparison_due: bool,
@@ -155,15 +161,16 @@ pub(crate) struct States {
 }
 
 impl States {
-    /// No states yet. [`States::begin_epoch`] comes next.
+    /// Creates an instance without any states. Call [`States::begin_epoch`] next.
     pub(crate) fn new(replay_bytes: u64) -> States {
         States { replay_bytes, ..States::default() }
     }
 
     /// Takes the next output. After each input, take all of them.
     pub(crate) fn poll(&mut self) -> Option<Output> {
-        // We compare only after our votes are cast. Peers may need them, and they may complete a
-        // higher certificate, which then goes first.
+        // We compare our states with the certificates only after all outputs were taken, and so
+        // after our checkpoint votes were cast. Peers may need those votes, and they may complete a
+        // higher certificate, which then takes precedence.
         if self.outputs.is_empty() && mem::take(&mut self.is_comparison_due) {
             self.compare_with_certificates();
         }
@@ -172,12 +179,14 @@ impl States {
 
     /// Takes the certificate that ends the epoch, once its state is durable (EP-7).
     ///
-    /// This is no output, because all outputs, also the agreement's, belong to the epoch that ends.
+    /// This is not an `Output`, because all outputs, including those of the agreement, belong to
+    /// the old epoch, and must be handled before the next epoch begins.
     pub(crate) fn take_last_certificate(&mut self) -> Option<Verified<CheckpointCertificate>> {
         self.last_certificate.take()
     }
 
-    /// Marks the states that a start could reproduce, and saves those that the log cannot (CP-6).
+    /// Marks the states as durable that a restart could reproduce, and begins to save those that
+    /// cannot be reproduced from the log (CP-6).
     fn make_states_durable(&mut self) {
         self.is_comparison_due = true;
         if self.is_diverged() {
@@ -201,8 +210,9 @@ impl States {
     }
 
     fn save_uncertified(&mut self, seq: Seq) {
-        // Another release must be able to compute this state again (CP-10). Nothing waits for the
-        // records of its last batches, but a compaction has the log synced before the save.
+        // This state has no certificate yet, so after a split, another software release must be
+        // able to compute it again from the log (CP-10). The records of its last batches may not be
+        // synced yet, so we request a compaction, which syncs the log before the save.
         self.outputs.push_back(Output::Compact);
         let save = self.begin_saving(seq);
         self.outputs.push_back(Output::Save(save));
@@ -218,11 +228,13 @@ impl States {
 
     /// Acts on the highest certificate that can be compared with a state of ours.
     ///
-    /// A different state shows a divergence immediately (CP-5). An equal one counts only when it is
-    /// durable, because the votes up to it are then forgotten (CP-2).
+    /// If our state differs from the certificate, we have diverged, and act on that immediately
+    /// (CP-5). If it matches, the checkpoint becomes stable only once our state is durable, because
+    /// we then forget the votes up to that checkpoint (CP-2).
     fn compare_with_certificates(&mut self) {
-        // A later state may be right again, if a write has erased the difference. But the state that
-        // we are fetching will replace it, and would leave us below our stable checkpoint.
+        // After a divergence, no checkpoint becomes stable. One of our later states may match its
+        // certificate, if a write has erased the difference. But the state that we are fetching
+        // will replace it, and we would then be below our own stable checkpoint.
         if self.is_diverged() {
             return;
         }
@@ -260,9 +272,10 @@ impl States {
 
     /// Decides which states and certificates are kept.
     fn delete_unneeded(&mut self) {
-        // The log does not lead across a fetched state, or into another epoch. So an earlier state
-        // that is not durable never will be. We have not signed it (CP-1), and have deleted no
-        // record because of it (CP-2).
+        // Replaying the log cannot reproduce a state from before the last fetched state, or from an
+        // earlier epoch. So if such a state is not durable yet, it never will be. Dropping it is
+        // safe, because we have not signed it (CP-1), and have deleted no record because of it
+        // (CP-2).
         let first_reachable = self.epoch_start.max(self.fetched.seq);
         let mut garbage = Vec::new();
         self.own.retain(|&seq, own| {
@@ -280,8 +293,9 @@ impl States {
             self.outputs.push_back(Output::Free(garbage));
         }
 
-        // Peers need the highest certificate. With a slow disk, that is always ahead of our durable
-        // states, so we also keep each that may still become stable.
+        // We keep the highest certificate, because peers need it. But with a slow disk, that
+        // certificate is always ahead of our durable states, so we also keep each lower one whose
+        // checkpoint may still become stable here.
         let highest = self.highest_certified();
         let executable = first_reachable..=self.stable.plus(self.window);
         self.certificates.retain(|seq, _| {
@@ -313,7 +327,8 @@ mod invariants {
             // The states since the previous stable checkpoint stay, for peers that still fetch one.
             inspection.at_most("own checkpoints", hashed, 2 * checkpoints);
             inspection.at_most("unhashed states", own.len() - hashed, checkpoints);
-            // A replica that halts at its start leaves a few untaken.
+            // Outputs are normally taken after each input, but a replica that halts during its
+            // start leaves a few behind.
             inspection.at_most("outputs about states", outputs.len(), checkpoints);
         }
     }

@@ -12,12 +12,13 @@ impl States {
         self.condition != Condition::Sound
     }
 
-    /// Whether the digests in the diverged state may not be those of its values (ST-14).
+    /// Whether this replica has diverged because a stored value does not match its stored digest.
+    /// The digests in its state then say nothing reliable about the values (ST-14).
     pub(crate) fn has_wrong_value(&self) -> bool {
         self.condition == Condition::WrongValue
     }
 
-    // States. One that is still being hashed does not count.
+    // States. These queries ignore a state that is still being hashed.
 
     /// This replica's state at a checkpoint, if it is still held.
     pub(crate) fn state(&self, seq: Seq) -> Option<&Tree> {
@@ -81,7 +82,7 @@ impl States {
         self.own.iter().filter(move |(_, own)| own.stage == stage).map(|(seq, _)| *seq)
     }
 
-    /// The states that wait for the disk.
+    /// The checkpoints whose states are hashed, but not durable yet.
     pub(crate) fn undurable(&self) -> impl Iterator<Item = Seq> {
         self.at_stage(Stage::Hashed)
     }
@@ -117,9 +118,10 @@ impl States {
 
     /// Whether another state may be fetched (SY-4).
     ///
-    /// The window moves only when the fetched state is on disk. If a later one could always replace
-    /// it, a slow disk would finish only states that are already dropped. But a state that does not
-    /// fit may never do so, while a later one is smaller.
+    /// Our window moves only once the fetched state is on disk. If we could always replace that
+    /// state with a later one, a slow disk would only ever finish saving states that we have
+    /// already dropped. The exception is a full disk: the fetched state may never fit, while a
+    /// later one may be smaller.
     pub(crate) fn may_fetch_state(&self) -> bool {
         self.is_fetched_state_saved() || self.fetched.has_lacked_room
     }

@@ -1,4 +1,5 @@
-//! Decides which states are saved, and which are durable without that (CP-1, CP-6 to CP-8).
+//! Decides which states are written to disk, and which are durable without being written (CP-1,
+//! CP-6 to CP-8).
 //!
 //! A replica that signs a checkpoint promises that the state survives a crash. To write each such
 //! state would repeat what the log has already: the batches that lead to it. So most states are
@@ -18,13 +19,15 @@ use quorate_core::types::{Digest, Seq};
 use quorate_message::{Batch, CheckpointCertificate};
 use quorate_state::Work;
 
-/// What a batch counts besides its size: a start reads its votes, and verifies its certificate.
+/// The fixed effort of replaying a batch, in addition to its size. It accounts for reading the
+/// batch's votes and verifying its certificate.
 const BATCH_BYTES: u64 = 4 << 10;
 
-/// A second of work counts as this many bytes.
+/// Replay effort is measured in bytes, and a second of execution counts as this many.
 const BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// A state that less effort separates from a saved one is saved in some tens of milliseconds.
+/// If the batches since the last saved state amount to less effort than this, so little has changed
+/// that saving the state takes only some tens of milliseconds.
 pub(crate) const SMALL_EFFORT: u64 = 8 << 20;
 
 /// The effort to execute a batch again at a start, in bytes.
@@ -39,7 +42,8 @@ pub(crate) fn effort_of(batch: Option<&Batch>, work: Work) -> u64 {
 pub(super) struct Milestone {
     pub(super) seq: Seq,
     pub(super) digest: Digest,
-    /// The effort of all batches that this process had executed by then.
+    /// The total replay effort of the batches that this process had executed when it reached this
+    /// state.
     pub(super) effort: u64,
 }
 
@@ -53,7 +57,8 @@ pub(super) struct SavedStates {
     pending: Vec<Milestone>,
     /// The latest saved state that is known to have a certificate on disk.
     certified: Seq,
-    /// A state at or above this one is saved soon, however little effort that spares.
+    /// The log is damaged up to this number, so a state at or above it must be saved soon, even if
+    /// the replay effort is still below the limit.
     required: Seq,
 }
 
@@ -63,7 +68,7 @@ impl SavedStates {
         self.certified
     }
 
-    /// Has a state saved once the stable checkpoint is at least this one.
+    /// Requests a save as soon as the stable checkpoint has reached `seq`.
     pub(super) fn require(&mut self, seq: Seq) {
         self.required = self.required.max(seq);
     }
@@ -71,24 +76,28 @@ impl SavedStates {
     /// Whether a new state must be saved before it is durable (CP-6).
     pub(super) fn must_save(&self, seq: Seq, ends_epoch: bool) -> bool {
         match self.pending.last().or(self.latest.as_ref()) {
-            // A start executes no batches of an earlier epoch, so the next one needs this state.
+            // A start does not replay the batches of earlier epochs, so the last state of an epoch
+            // must be on disk for the next epoch to start from.
             Some(newest) => ends_epoch && newest.seq < seq,
             None => true,
         }
     }
 
-    /// Whether the log makes a state durable (CP-1, CP-6).
+    /// Whether a restart could reproduce the state at `seq` from the latest saved state and the
+    /// log, which makes it durable (CP-1, CP-6).
     ///
-    /// The records of its batches may not be synced yet. But they precede those of the vote and of
-    /// the stable checkpoint, which rely on them (ST-7).
+    /// The log records of the state's batches may not be synced yet. That is safe, because the
+    /// records of our checkpoint vote and of the stable checkpoint come later in the log, so
+    /// syncing either of them also syncs the batches (ST-7).
     pub(super) fn reproduces(&self, seq: Seq, ends_epoch: bool) -> bool {
         self.latest.is_some_and(|latest| !ends_epoch || latest.seq == seq)
     }
 
     /// Whether the stable state should be saved (CP-7).
     pub(super) fn is_due(&self, stable: Milestone, limit: u64) -> bool {
-        // A state that is being written may make this one unnecessary. And saving a state deletes
-        // those above it, for which we may have voted.
+        // We begin no save while another one is running. The running save may make ours
+        // unnecessary. It may also be for a later state that we have voted for, which we would
+        // lose, because saving a state deletes the saved states above it.
         let Some(latest) = self.latest.filter(|_| self.pending.is_empty()) else { return false };
         let is_uncertified = self.certified < latest.seq;
         let is_required = latest.seq < self.required && self.required <= stable.seq;
@@ -98,8 +107,9 @@ impl SavedStates {
 
     /// Whether saving lags so far behind that no further checkpoint may become durable (CP-7).
     ///
-    /// Only the batches up to the stable checkpoint count, because saving that state always ends
-    /// the wait. If later ones counted, a single heavy interval would stop all replicas for ever.
+    /// Only the batches up to the stable checkpoint count, so that saving the stable state always
+    /// ends the wait. If later batches counted, too, a single checkpoint interval with heavy
+    /// batches could exceed the limit by itself, and stop all replicas for ever.
     pub(super) fn is_overdue(&self, stable: Milestone, limit: u64) -> bool {
         self.effort_up_to(stable) >= limit.saturating_mul(2).max(1)
     }
@@ -121,13 +131,15 @@ impl SavedStates {
 
     /// Handles the report that a state is on disk. Returns whether it was still expected.
     pub(super) fn on_saved(&mut self, seq: Seq, digest: Digest, stable: Seq) -> bool {
-        // A state transfer may have replaced a wrong state at this number while it was being
-        // written. The report for that one must not stand for the new one.
+        // We compare the digest, too, because a state transfer may have replaced a wrong state at
+        // this number while it was being written. The report for the wrong state must not make us
+        // believe that the new one is on disk.
         let is_reported = |state: &Milestone| state.seq == seq && state.digest == digest;
         let Some(index) = self.pending.iter().position(is_reported) else { return false };
         self.latest = self.pending.drain(..=index).next_back();
 
-        // Up to the stable checkpoint, we only save states that were stable when we began.
+        // A state at or below the stable checkpoint is known to be certified, because we save such
+        // a state only if it was stable when the save began.
         if seq <= stable {
             self.certified = self.certified.max(seq);
         }
@@ -149,13 +161,15 @@ impl SavedStates {
         self.latest = Some(state);
     }
 
-    /// Forgets the states below a number, from which the log does not lead to the later ones.
+    /// Forgets the saved states below `seq`, the start of an epoch, because replaying the log from
+    /// them cannot produce the states of that epoch.
     pub(super) fn forget_below(&mut self, seq: Seq) {
         self.latest = self.latest.filter(|latest| latest.seq >= seq);
         self.pending.retain(|state| state.seq >= seq);
     }
 
-    /// Forgets all states, because the next one replaces them.
+    /// Forgets all saved states and running saves, because the next state that is saved replaces
+    /// them.
     pub(super) fn forget_all(&mut self) {
         self.latest = None;
         self.pending.clear();
@@ -174,7 +188,8 @@ mod invariants {
                 counted: pending;
                 fixed: latest, certified, required;
             });
-            // The last state of an epoch may wait behind one other.
+            // There is usually at most one save, but the last state of an epoch may be queued
+            // behind another one.
             inspection.at_most("states that are being saved", pending.len(), 2);
         }
     }

@@ -1,8 +1,9 @@
-//! Signs one checkpoint at a time, so that a bad release cannot end the cluster (CP-9).
+//! Signs one checkpoint at a time, so that a bad software release cannot stop the cluster for good
+//! (CP-9).
 //!
-//! If two releases execute an operation differently, no digest may get a quorum. Nobody may sign a
-//! checkpoint twice. So if the replicas signed the whole window, it would never move again, even
-//! after they had agreed on one release.
+//! If two releases execute an operation differently, it can happen that no digest gets a quorum. No
+//! replica may sign a checkpoint twice. So if the replicas signed every checkpoint of the window,
+//! the window would never move again, even after they had agreed on one release.
 //!
 //! ```text
 //! checkpoint   r0  r1  r2  r3
@@ -28,7 +29,7 @@ impl States {
             return Vec::new();
         }
 
-        // The latest of our states that each peer has signed.
+        // For each peer, the latest checkpoint at which it has signed the same state as we have.
         let mut shared = BTreeMap::new();
         // The checkpoints for which we have signed another state than we have now.
         let mut abandoned = BTreeSet::new();
@@ -43,11 +44,13 @@ impl States {
         }
 
         let may_go_on_from = |previous: Seq| {
-            // A peer that has changed to our side can show that only at a later checkpoint.
+            // A peer that has switched to our release cannot sign `previous` a second time, so we
+            // also count its matching votes for later checkpoints.
             let peers = shared.values().filter(|latest| **latest >= previous).count();
             let has_quorum = peers + 1 >= epoch.committee().quorum();
 
-            // If we cannot add our vote there, the others may need it here to make up a quorum.
+            // If we cannot vote for our current state at `previous`, there is no point in waiting
+            // for a quorum there. The others may need our vote at the next checkpoint to form one.
             let cannot_sign = abandoned.contains(&previous) || self.state(previous).is_none();
             previous <= self.highest_certified() || has_quorum || cannot_sign
         };

@@ -75,7 +75,8 @@ impl Synchroniser {
 
     // Status.
 
-    /// Sends the status if it is due, with everything that is repeated as often.
+    /// Sends the status to all peers if it is due. Also does the other periodic work with the same
+    /// interval, such as sending markers and repeating an open complaint.
     pub(crate) fn tick_status(
         &mut self,
         pool: &Pool,
@@ -95,7 +96,8 @@ impl Synchroniser {
         if let Some(wanted) = watchdog.open_complaint(replica) {
             out.send(To::Everyone, PeerMessage::Complaint(wanted));
         }
-        // The status does not show that the first certificate of the epoch is missing.
+        // The members sign the first checkpoint of an epoch again (EP-7), but a peer's status does
+        // not show whether it lacks that certificate. So we repeat our vote for it unasked.
         let first_vote = replica.agreement.own_checkpoint_votes().next();
         if let Some(vote) = first_vote.filter(|vote| vote.body.seq == replica.agreement.stable()) {
             out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
@@ -130,7 +132,9 @@ impl Synchroniser {
 
     fn status(&self, replica: &Observation<'_>) -> StatusMessage {
         let executed = replica.provable_through;
-        // A replica that fetches the state at the start of an epoch is far below the window.
+        // We report at most one window of slots above our executed number. The window's end alone
+        // is not enough of a limit, because a replica that fetches the first state of an epoch may
+        // have executed far less than the window's start.
         let max = executed.plus(replica.epoch.parameters.window).min(replica.window_end);
         let last = replica.highest_seen().min(max).max(executed);
         let slots = (executed.0 + 1..=last.0).map(|seq| slot_status(Seq(seq), replica)).collect();
@@ -170,7 +174,8 @@ impl Synchroniser {
             || !replica.may_vote;
         let is_stuck = is_waiting && now.since(watchdog.last_progress()) >= interval.halved();
         if is_stuck || marker.has_offered {
-            // Something may be lost. The peer need not wait for the next status to learn that.
+            // A message from this peer may have been lost. We send our status right away, so that
+            // the peer can repeat the message without waiting for our next regular status.
             self.peers.hasten_status(now, interval);
             out.send(To::Peer(from), PeerMessage::Status(self.status(replica)));
         }
@@ -178,7 +183,7 @@ impl Synchroniser {
 
     /// Handles the status of a replica, and sends the messages that the peer lacks.
     ///
-    /// These are much larger than the status, so their rate is limited.
+    /// Those messages are much larger than the status, so we limit how often we send them.
     pub(crate) fn on_status(
         &mut self,
         from: ReplicaId,
@@ -190,7 +195,8 @@ impl Synchroniser {
         let now = replica.now;
         let pause = replica.settings.status_interval.halved();
         if status.executed < replica.provable_through {
-            // The peer must learn within its timeout that it is behind (VC-3).
+            // The peer is behind, and must learn that from our status before it times out.
+            // Otherwise it would blame the primary for its waiting requests (VC-3).
             self.peers.hasten_status(now, replica.settings.status_interval);
         }
         if status.votes {
@@ -228,7 +234,9 @@ impl Synchroniser {
         if ahead.len() < replica.epoch.committee().weak_quorum()
             && replica.states.highest_certified() >= start
         {
-            // Correct peers are ahead, too, and their statuses do not show it yet.
+            // The checkpoint certificate proves that at least `f + 1` correct replicas have
+            // executed `start`, although fewer statuses show that so far. So we consider all peers,
+            // and not only those that claim to be ahead, which may be faulty.
             for peer in replica.others() {
                 ahead.entry(peer).or_insert(start);
             }
@@ -250,7 +258,9 @@ impl Synchroniser {
         let Some(decision) = replica.certificates.decided(next) else { return false };
         match self.fetches.attempts(Missing::Batch(decision.digest())) {
             None | Some(0) => false,
-            // A faulty peer may have kept the old batches, to send each of them just in time.
+            // After one attempt, we believe `f + 1` peers that report having deleted the batch. We
+            // cannot just wait for a second failure, because a faulty peer may have kept the old
+            // batches, and send each of them just before the timeout.
             Some(1) => {
                 let deleted = replica.others().filter(|peer| self.peers.has_deleted(*peer, next));
                 deleted.count() >= replica.epoch.committee().weak_quorum()
@@ -261,8 +271,9 @@ impl Synchroniser {
 
     /// Whether to ask a peer for a decision or its batch.
     ///
-    /// Usually, even its refusal helps, because that begins a state transfer. During one, we ask
-    /// only the peers that still have the batch: it may turn out that we need no state (SY-1).
+    /// Usually we ask even a peer that has deleted the batch, because its refusal makes us begin a
+    /// state transfer. During a transfer, we ask only the peers that still have the batch, because
+    /// executing their batches may be faster than the transfer (SY-1).
     pub(super) fn is_worth_asking(&self, peer: ReplicaId, seq: Seq) -> bool {
         !self.is_in_transfer() || !self.peers.has_deleted(peer, seq)
     }
@@ -287,8 +298,8 @@ impl Synchroniser {
 
     // Checkpoints.
 
-    /// Notes a peer's checkpoint certificate. Returns whether it answers a fetch of decided
-    /// batches, which the peer has then deleted.
+    /// Notes a peer's checkpoint certificate. Returns whether it is the answer to our fetch of
+    /// decided batches, which means that the peer has deleted those batches.
     pub(crate) fn on_stable(
         &mut self,
         from: ReplicaId,
@@ -303,7 +314,8 @@ impl Synchroniser {
         is_answer
     }
 
-    /// Begins a state transfer, unless it would not help. Returns whether it did.
+    /// Begins a state transfer to the highest certified checkpoint, if that is ahead of us and we
+    /// cannot execute the next batch. Returns whether a transfer began.
     pub(crate) fn skip_to_best_checkpoint(
         &mut self,
         replica: &Observation<'_>,
@@ -378,7 +390,8 @@ fn help_with_checkpoints(
     replica: &Observation<'_>,
     out: &mut Effects,
 ) {
-    // A replica that left needs the first certificate of the epoch to stop.
+    // A replica that was removed may stop only once it has seen the certificate for the first
+    // checkpoint of the new epoch, so we send it ours (EP-13).
     let has_left = !replica.epoch.committee().has(from) && status.stable == replica.epoch.start();
     if has_left || status.stable < replica.states.highest_certified() {
         send_stable(from, replica, out);

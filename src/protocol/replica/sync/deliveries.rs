@@ -1,13 +1,18 @@
-//! What each peer has taken of this replica's messages, and so what may be sent to it (TR-2, NC-3).
+//! Tracks which of this replica's messages have reached each peer, to decide what may be sent or
+//! repeated to it (TR-2, NC-3).
+//!
+//! A **marker** is a small, timestamped message that arrives after everything that was sent before
+//! it. Once a peer's status echoes a marker, all earlier messages count as **taken**: each has
+//! either arrived or is lost, and none is still in transit.
 
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_core::wire::List;
 use quorate_message::{Marker, Parameters, StatusMessage};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A backup gets no proposal while this many times `batch_bytes` are on their way to it. That is
-/// more than the primary has in progress, so only a backup that the others have left behind is
-/// skipped.
+/// A backup gets no further proposal while this many times `batch_bytes` are still on their way to
+/// it. The primary never has that much in progress, so it skips only a backup that has fallen
+/// behind the others.
 const MAX_UNTAKEN_BATCHES: u64 = 3;
 
 /// A proposal that its recipient may not have yet.
@@ -19,21 +24,22 @@ struct Untaken {
 
 #[derive(Default)]
 struct Recipient {
-    /// The time in its last status, by its clock.
+    /// The timestamp of the peer's last status, by the peer's clock.
     status: Instant,
-    /// The time in its last marker, by its clock.
+    /// The timestamp of the peer's last marker, by the peer's clock.
     marker: Option<Instant>,
-    /// When the last marker was sent to it.
+    /// When we sent our last marker to the peer.
     marked: Instant,
-    /// Everything that was sent to it before this time has arrived, or is lost.
+    /// Everything that we sent to the peer before this time has arrived, or is lost.
     taken: Instant,
-    /// When messages were last repeated to it.
+    /// When we last sent lost messages to the peer again.
     repeated: Option<Instant>,
-    /// Its last start query, and when that was answered.
+    /// The nonce of the peer's last start query, and when we answered that query.
     start_query: Option<(Nonce, Instant)>,
     untaken: VecDeque<Untaken>,
     untaken_bytes: u64,
-    /// Whether its last status showed that it would discard further proposals.
+    /// Whether the peer's last status showed that its window ends below our stable checkpoint, so
+    /// that it would discard our proposals.
     is_beyond_window: bool,
 }
 
@@ -67,7 +73,8 @@ impl Deliveries {
         let recipient = self.recipients.entry(from).or_default();
         recipient.status = status.sent;
         recipient.is_beyond_window = is_beyond_window;
-        // A later time is a lie, or from the clock of an earlier process.
+        // The status echoes the timestamp of the last marker that the peer got from us. We ignore a
+        // time after our last marker, because it is either a lie or from before our restart.
         let own =
             status.markers.iter().find(|(of, sent)| *of == self.id && *sent <= recipient.marked);
         if let Some((_, taken)) = own {
@@ -96,14 +103,16 @@ impl Deliveries {
 
     // Repeating.
 
-    /// Whether a peer has taken everything that was repeated to it.
+    /// Whether we may repeat lost messages to a peer, which requires that our previous repetition
+    /// is no longer in transit.
     pub(super) fn may_repeat(&self, to: ReplicaId) -> bool {
         self.recipients
             .get(&to)
             .is_none_or(|recipient| recipient.repeated.is_none_or(|at| at < recipient.taken))
     }
 
-    /// A message that was sent before this time is lost, if the peer's last status lacks it.
+    /// Returns the time of our last marker that the peer has confirmed. If its last status lacks a
+    /// message that we sent before this time, that message is lost.
     pub(crate) fn taken(&self, by: ReplicaId) -> Instant {
         self.recipients.get(&by).map(|recipient| recipient.taken).unwrap_or_default()
     }
@@ -112,7 +121,8 @@ impl Deliveries {
         self.recipients.entry(to).or_default().repeated = Some(now);
     }
 
-    /// Whether to answer a start query: it is new, or the answer is lost.
+    /// Whether to answer a start query. We do so if the query is new, or if our earlier answer to
+    /// it was lost.
     pub(crate) fn try_answer_start(&mut self, to: ReplicaId, nonce: Nonce, now: Instant) -> bool {
         let recipient = self.recipients.entry(to).or_default();
         let is_due =
@@ -130,7 +140,8 @@ impl Deliveries {
         self.recipients.keys().copied()
     }
 
-    /// Whether a peer would take a further proposal soon.
+    /// Whether a peer can use another proposal: its window is not too far behind, and not too many
+    /// bytes of earlier proposals are still on their way to it.
     pub(super) fn has_room(&self, peer: ReplicaId, parameters: &Parameters) -> bool {
         let limit = parameters.batch_bytes.saturating_mul(MAX_UNTAKEN_BATCHES);
         self.recipients
@@ -147,8 +158,9 @@ impl Deliveries {
         now: Instant,
     ) {
         let recipient = self.recipients.entry(to).or_default();
-        // A replica that does not vote confirms proposals only with its statuses. Their list must
-        // stay short.
+        // A replica that does not vote sends no prepares, and confirms proposals only with its
+        // statuses, so its list could grow long. Once the list is full, we merge each new proposal
+        // into the last entry.
         let is_full = recipient.untaken.len() as u64 >= parameters.window;
         let merged =
             is_full.then(|| recipient.untaken.pop_back()).flatten().map_or(0, |last| last.bytes);
@@ -156,7 +168,8 @@ impl Deliveries {
         recipient.untaken_bytes += bytes;
     }
 
-    /// A prepare shows sooner than a status that the proposals up to its number have arrived.
+    /// Notes a peer's prepare, which shows that our proposals up to its number have arrived. The
+    /// peer's next status would show that, too, but later.
     pub(crate) fn on_prepare(&mut self, by: ReplicaId, seq: Seq) {
         if let Some(recipient) = self.recipients.get_mut(&by) {
             recipient.take_proposals(|proposal| proposal.seq <= seq);

@@ -1,8 +1,9 @@
 //! Sends the evidence that this replica has found to its peers (EV-1, TR-8).
 //!
-//! Two conflicting new-views can have megabytes. Sent to all at once, they would fill the links
-//! during the view change that they cause, and correct primaries would miss their deadlines. So large
-//! evidence goes to one peer at a time, with long pauses.
+//! Evidence can be megabytes long if it consists of two conflicting new-views. If we sent it to all
+//! peers at once, it would fill the links during the view change that it causes, and correct
+//! primaries would miss their deadlines. So large evidence goes to one peer at a time, with long
+//! pauses.
 
 use crate::observation::Observation;
 use crate::{Effects, To};
@@ -28,14 +29,16 @@ impl UnsentEvidence {
         if replica.is_small(&evidence) {
             return out.send(To::Everyone, PeerMessage::Evidence(evidence));
         }
-        // Several replicas may have found it, and should not all begin with the same peer.
+        // Several replicas may have found the same evidence. Each begins with the peer after its
+        // own id, so that they do not all send to the same peer first.
         let mut peers = Vec::from_iter(replica.others().filter(|peer| *peer != evidence.accused()));
         peers.sort_by_key(|peer| *peer < replica.id);
         let evidence = Arc::new(evidence);
         self.copies.extend(peers.into_iter().map(|peer| (peer, Arc::clone(&evidence))));
     }
 
-    /// Sends the next copy if it is due, but not during a view change.
+    /// Sends queued evidence to the next peer, if the pause has passed and no view change is in
+    /// progress.
     pub(super) fn tick(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         if replica.views.is_active()
             && self.next_due <= replica.now

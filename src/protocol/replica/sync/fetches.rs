@@ -3,11 +3,13 @@
 //! A batch is fetched by its digest, from the replicas that voted for it and then from all others.
 //!
 //! A proposal is missing if backups voted on it and this replica never received it: a faulty
-//! primary may leave backups out. A signed proposal is equally good from any backup that has it.
-//! False votes cause little traffic, because only their voters are asked.
+//! primary may leave backups out. A proposal is signed, so any backup that has it can supply it.
+//! Votes for a proposal that does not exist cause little traffic, because we ask only the replicas
+//! that cast them.
 //!
-//! Votes overtake proposals (TR-1), so on a slow link the primary's copy is usually on its way.
-//! Nothing is fetched while that copy is expected.
+//! Votes have priority over proposals on a connection (TR-1). So on a slow link, a proposal that
+//! seems to be missing is usually still on its way from the primary. Nothing is fetched while we
+//! expect the primary's copy.
 
 use super::Synchroniser;
 use super::sources::{Attempts, Download};
@@ -21,10 +23,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum batches fetched at once, as a multiple of the window.
 const MAX_BATCHES_PER_NUMBER: u64 = 2;
 
-/// Maximum fetches of a proposal whose number is decided.
+/// How often we try to fetch a missing proposal if its number is already decided.
 const MAX_FETCHES_ONCE_DECIDED: usize = 3;
 
-/// A proposal may arrive this part of the fetch timeout after the first vote for it.
+/// After the first vote for a missing proposal, we wait for the fetch timeout divided by this
+/// before we fetch the proposal, because it may be about to arrive.
 const GRACE_DIVISOR: u64 = 16;
 
 /// An item that this replica lacks.
@@ -62,7 +65,8 @@ struct Search {
 #[derive(Default)]
 pub(crate) struct Fetches {
     missing: BTreeMap<Missing, Search>,
-    /// When the wait for a primary's copy ends, or another reason to examine the items arises.
+    /// When to check next whether missing items should be fetched, for example because we stop
+    /// waiting for the primary's copy then.
     due: Option<Instant>,
 }
 
@@ -100,7 +104,7 @@ impl Fetches {
         self.due.filter(|_| !self.missing.is_empty())
     }
 
-    /// Examines all items at this time, or earlier.
+    /// Makes sure that the missing items are checked again no later than `due`.
     pub(crate) fn examine_at(&mut self, due: Instant) {
         self.due = Some(self.deadline().map_or(due, |earlier| earlier.min(due)));
     }
@@ -133,7 +137,8 @@ impl Synchroniser {
         }
     }
 
-    /// Frees the place of a download, for the next one. Returns whether it was open.
+    /// Notes a peer's response to a download, which lets us send that peer another request. Returns
+    /// whether we were waiting for this response.
     pub(crate) fn on_response(
         &mut self,
         from: ReplicaId,
@@ -145,7 +150,7 @@ impl Synchroniser {
         self.sources.on_response(from, download, bytes, replica.now)
     }
 
-    /// Notes a proposal that its primary has sent itself.
+    /// Notes a proposal that came directly from the primary, and not in answer to a fetch.
     pub(crate) fn on_primary_proposal(
         &mut self,
         primary: ReplicaId,
@@ -166,7 +171,8 @@ impl Synchroniser {
     ) {
         let item = Missing::Batch(digest);
 
-        // A faulty primary can propose one batch twice. It is needed until the later number.
+        // A faulty primary can propose the same batch for two numbers. We record the higher number,
+        // because we need the batch until we have got past both.
         if let Some(search) = self.fetches.missing.get_mut(&item) {
             search.whereabouts.seq = search.whereabouts.seq.max(whereabouts.seq);
             return;
@@ -180,10 +186,11 @@ impl Synchroniser {
         self.try_fetch(item, replica, out);
     }
 
-    /// Stops fetching what a fetched state has passed.
+    /// Cancels the fetches for numbers that a newly installed state already covers.
     ///
-    /// The peers have deleted those batches, and never answer. Such fetches would fill all places,
-    /// and keep a new primary from getting the batches for its new-view (VC-10).
+    /// The peers have deleted those batches, and will never answer. The open fetches would use up
+    /// our limit, and could keep us, as a new primary, from fetching the batches for our new-view
+    /// (VC-10).
     pub(crate) fn on_state_installed(&mut self, replica: &Observation<'_>) {
         self.fetches.missing.retain(|_, search| search.whereabouts.seq > replica.executed);
         let is_passed = |download: &Download| match download {
@@ -239,7 +246,9 @@ impl Synchroniser {
         };
         let mut timeout = replica.settings.fetch_timeout;
         if replica.views.is_primary() && !replica.views.is_active() {
-            // A new primary must reach a correct voter within half of its timeout (VC-10).
+            // A new primary has half of the view-change timeout to fetch a batch (VC-10). We
+            // shorten the fetch timeout so that it can try `f + 1` voters in that time, one of
+            // which is correct.
             let voters = replica.epoch.committee().weak_quorum() as u64;
             timeout = timeout.min(Span(replica.view_change_timeout.halved().0 / voters));
             self.fetches.examine_at(now.plus(timeout));
@@ -259,8 +268,9 @@ impl Synchroniser {
     ) -> Option<Instant> {
         let Whereabouts { seq, primary, .. } = search.whereabouts;
 
-        // A faulty primary could trickle data to keep its successor behind. So the wait ends with
-        // its view, and well before the others would pass over this replica (VC-21).
+        // A faulty primary could send its data very slowly, to keep the next primary behind. So we
+        // stop waiting when its view ends, and after one view-change timeout at the latest, well
+        // before the others would skip our turn as primary for lagging (VC-21).
         let primary = primary.filter(|primary| *primary == replica.views.primary());
         let limit = search.since.plus(replica.view_change_timeout);
         let expected = self.sources.expects_proposal_until(primary?, seq).map(|at| at.min(limit));
@@ -268,7 +278,9 @@ impl Synchroniser {
         expected.max(matches!(item, Missing::Proposal(_)).then(|| search.since.plus(grace)))
     }
 
-    /// Returns the peers to ask for a batch now, each with its rank.
+    /// Returns the peers that may be asked for a batch now, each with a rank; the lowest rank is
+    /// asked first. We prefer peers that we have asked less often, then voters, and then peers that
+    /// we have heard from recently.
     fn batch_sources(&self, search: &Search, replica: &Observation<'_>) -> Vec<(ReplicaId, usize)> {
         let Whereabouts { seq, voters, .. } = &search.whereabouts;
         let is_coming =
@@ -287,14 +299,16 @@ impl Synchroniser {
             .collect()
     }
 
-    /// Returns the peers to ask for a proposal now, each with its rank.
+    /// Returns the peers that may be asked for a proposal now, each with a rank: the number of
+    /// times that we have asked it already. The lowest rank is asked first.
     fn proposal_sources(
         &self,
         search: &Search,
         replica: &Observation<'_>,
     ) -> Vec<(ReplicaId, usize)> {
         let seq = search.whereabouts.seq;
-        // A correct primary does not propose so far ahead yet.
+        // We do not fetch a proposal that is far ahead of our execution, because a correct primary
+        // would not have sent it yet.
         let is_early = seq.since(replica.executed) > replica.pipeline().saturating_mul(2);
         let lacks_batch = replica.certificates.is_decided(seq) && replica.executable(seq).is_none();
         let voters = replica.voters_for_missing_proposal(seq).into_iter();

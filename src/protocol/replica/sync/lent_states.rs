@@ -1,9 +1,13 @@
 //! Old states that this replica keeps while others download them (SY-3, LG-3).
 //!
-//! A download may take an hour, and the replica's own checkpoints last for seconds. So it keeps a
-//! snapshot for as long as the other side keeps asking. That costs nothing at first, but the
-//! snapshot holds on to each entry that is overwritten later. The limit is therefore one of memory,
-//! and not of time: a download that trickles for ever does no harm while little changes.
+//! A download may take an hour, whereas the replica normally keeps the state of a checkpoint only
+//! for seconds. So it **lends** the state: it keeps a snapshot for as long as the other side keeps
+//! asking. That costs nothing at first, but the snapshot holds on to each entry that is overwritten
+//! later. The limit is therefore one of memory, and not of time: a download that trickles for ever
+//! does no harm while little changes.
+//!
+//! Each peer may borrow one state. All clients together share a few **places**, each of which holds
+//! one state.
 
 use crate::Effects;
 use crate::chore::Chore;
@@ -16,10 +20,12 @@ use std::mem;
 /// A state is no longer kept if the peer has not asked for this time.
 const MAX_PEER_PAUSE: Span = Span::seconds(30);
 
-/// The same for clients. It is shorter, because other clients may wait for the place.
+/// A state is no longer kept for clients if none has asked for this time. This is shorter than for
+/// peers, because other clients may be waiting for the place.
 const MAX_CLIENT_PAUSE: Span = Span::seconds(10);
 
-/// The same, if that client itself wants the place for another state.
+/// If a client needs a place for a new download, it loses a state of its own that it has not asked
+/// for within this time.
 const MAX_OWN_PAUSE: Span = Span::seconds(1);
 
 /// Maximum states that a replica keeps for all clients together.
@@ -42,10 +48,11 @@ enum Borrower {
 struct Loan {
     seq: Seq,
     tree: Tree,
-    /// When it was last asked for as one of this replica's own checkpoints.
+    /// When the state was last requested while the replica still held it as one of its own
+    /// checkpoints. From then on, only this loan may keep the state in memory.
     lent_at: Instant,
     asked_at: Instant,
-    /// None while a measurement runs.
+    /// When to measure next how much memory this state holds. None while a measurement is running.
     measure_at: Option<Instant>,
 }
 
@@ -66,7 +73,8 @@ impl LentStates {
         self.end_if(|_, _| true);
     }
 
-    /// The state at a checkpoint for a borrower. `own` is that state if the replica still has it.
+    /// Returns the state at `seq` for a borrower, and begins or renews its loan. `own` is that
+    /// state if the replica still holds it anyway; otherwise only an existing loan can supply it.
     fn lend(&mut self, to: Borrower, seq: Seq, own: Option<&Tree>, now: Instant) -> Option<Tree> {
         if let Some(tree) = own {
             let measure_at = Some(now.plus(MEASURING_INTERVAL));
@@ -79,7 +87,9 @@ impl LentStates {
         Some(loan.tree.clone())
     }
 
-    /// A client without a place is served only while the state is one of the replica's own.
+    /// Returns the state at `seq` for a client, and keeps it in one of the places for clients if
+    /// possible. A client that gets no place is served only for as long as the replica holds that
+    /// state anyway.
     fn lend_to_client(
         &mut self,
         client: ClientId,
@@ -134,8 +144,9 @@ impl Place {
     }
 }
 
-/// A place that the client itself seems to need no more. It never says so, and its next download
-/// should not fail because of its earlier ones.
+/// Finds a place of this client whose download seems to be finished. Clients never report the end
+/// of a download, so we have to guess, or a client's earlier downloads could make its next one
+/// fail.
 fn finished_download(places: &[Place], client: ClientId, now: Instant) -> Option<Place> {
     let own = || places.iter().filter(|place| place.occupant == client);
     let is_finished = |place: &&Place| {
@@ -166,8 +177,9 @@ impl LentStates {
         replica: &Observation<'_>,
         out: &mut Effects,
     ) -> Option<Tree> {
-        // After a split, several replicas have diverged and ask each other. A part of our state
-        // would look like a forgery.
+        // We send no part of a state that we know to differ from its certificate. After a split,
+        // several diverged replicas ask each other for the certified state, and the peer would take
+        // a part of ours for a forgery.
         if replica.states.contradicts_certificate(seq) {
             return None;
         }
@@ -191,7 +203,7 @@ impl LentStates {
         tree
     }
 
-    /// Ends the loans that nobody uses, and measures the others now and then.
+    /// Ends the loans that nobody uses, and periodically measures how much memory the others hold.
     pub(crate) fn review_lent_states(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         let now = replica.now;
         self.end_if(|borrower, loan| {
@@ -234,8 +246,9 @@ impl LentStates {
     pub(crate) fn free_returned_states(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         let mut returned = mem::take(&mut self.returned);
 
-        // A peer can end a loan with each request. While the state is one of our own, dropping it
-        // frees nothing, and is not worth a thread.
+        // Freeing a state on another thread is worthwhile only if that releases memory, which it
+        // does not while the replica still holds the same state. We skip such states, because a
+        // peer could otherwise cause a chore with each request, by switching between them.
         returned.retain(|tree| !replica.states.has_tree(tree));
         if !returned.is_empty() {
             out.chore(Chore::free(returned));

@@ -1,5 +1,5 @@
-//! Catching up with other replicas. **A mistake here leaves a replica behind**, as long as the
-//! first two invariants hold.
+//! Catching up with other replicas. **A mistake here leaves a replica behind**, but does not
+//! endanger safety as long as the first two invariants below hold.
 //!
 //! The [`Synchroniser`] asks for what is missing, and answers what peers ask. It cannot change the
 //! agreement or the state: the replica takes what arrives, and checks it.
@@ -14,7 +14,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `catch_up` | statuses, responses to fetches, decided batches (SY-1) |
-//! | `deliveries` | what each peer has taken of this replica's messages (TR-2) |
+//! | `deliveries` | which of this replica's messages have reached each peer (TR-2) |
 //! | `repeats` | repeating what a peer has lost (VC-15) |
 //! | `evidence` | sending evidence to the peers (EV-1) |
 //! | `sources` | what this replica expects from each peer, and whom it asks next (TR-3, TR-5) |
@@ -73,7 +73,8 @@ impl Synchroniser {
         }
     }
 
-    /// Forgets the previous epoch. Only transfers of states go on, in both directions.
+    /// Resets everything for a new epoch, except for state transfers: we go on fetching a state,
+    /// and keep the states that others are fetching from us.
     pub(crate) fn begin_epoch(
         &mut self,
         id: ReplicaId,

@@ -7,16 +7,20 @@ use quorate_message::{Signed, SignedVote, StatusMessage, Verified, Vote, VoteId,
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The latest vote of each kind from one replica. The replica asks for them when it starts, to
-/// detect lost data (ST-4, ST-5). Responses share the votes, which may be large.
+/// The latest vote of each kind from one peer. That peer asks for them when it starts, to detect
+/// whether its disk has lost votes (ST-4, ST-5). The votes are in an `Arc` because they may be
+/// large.
 #[derive(Clone, Default)]
 pub(crate) struct LatestVotes(BTreeMap<VoteKind, Arc<SignedVote>>);
 
 impl LatestVotes {
-    /// Returns the votes to send, for a replica that has entered this view.
+    /// Returns the votes to include in a start answer. `entered` is the last view that we have
+    /// entered.
     ///
-    /// Each former primary would get its old new-view from all peers at once, which takes seconds
-    /// on a slow link. A commit that it has signed since shows the same loss of data (TR-8).
+    /// We leave out a large vote of an earlier view, such as a new-view, if the peer has signed a
+    /// commit since. That commit reveals the same loss of data (TR-8). Otherwise each former
+    /// primary would get its old new-view from all peers at once, which takes seconds on a slow
+    /// link.
     pub(crate) fn worth_showing(&self, entered: View) -> Vec<SignedVote> {
         let committed_in = self.0.get(&VoteKind::Commit).map(|commit| commit.id().view);
         let is_outdated = |view: View| view < entered && committed_in >= Some(view);
@@ -26,11 +30,13 @@ impl LatestVotes {
     }
 }
 
-/// How far a follower is behind a leader, as a time.
+/// Measures how far one replica (the follower) is behind another (the leader), in time and not in
+/// sequence numbers.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Lag {
     caught_up_at: Instant,
-    /// A later time, and the number that the leader had executed then.
+    /// A time, and the number that the leader had executed then. When the follower reaches that
+    /// number, `caught_up_at` advances to that time.
     next_mark: (Instant, Seq),
 }
 
@@ -50,23 +56,24 @@ impl Lag {
     }
 }
 
-/// The data about another replica.
+/// What this replica knows about one peer.
 #[derive(Default)]
 struct Peer {
     status: Option<StatusMessage>,
-    /// When its last message arrived.
+    /// When the peer's last message arrived.
     heard: Option<Instant>,
-    /// Whether its connection has closed since.
+    /// Whether the peer's connection has closed since its last message.
     is_disconnected: bool,
-    /// How far it is behind this replica.
+    /// How far the peer is behind this replica.
     lag: Lag,
-    /// When this replica last answered its status.
+    /// When this replica last answered the peer's status with checkpoint messages.
     helped: Option<Instant>,
-    /// When this replica last sent it the proofs of this epoch.
+    /// When this replica last sent the peer the epoch proofs that lead to the current epoch.
     epoch_proofs_sent: Option<Instant>,
-    /// From when this replica sends it the current new-view, if it still lacks that.
+    /// The time from which this replica forwards the current new-view to the peer, if the peer
+    /// still lacks it.
     new_view_due: Option<Instant>,
-    /// Sent to the peer when it restarts (ST-4).
+    /// The peer's own latest votes, which we show it when it restarts (ST-4).
     latest: LatestVotes,
 }
 
@@ -123,8 +130,8 @@ impl Peers {
         self.peers.entry(from).or_default().lag.measure(executed, own, now);
     }
 
-    /// The latest time whose batches the peer is known to have executed. It stands still while the
-    /// peer is down, may not vote, or is stuck (VC-21).
+    /// The latest time for which the peer is known to have executed all that we had executed by
+    /// then. It stops advancing while the peer is down, may not vote, or is stuck (VC-21).
     pub(crate) fn caught_up_at(&self, peer: ReplicaId) -> Instant {
         self.peers.get(&peer).map_or(self.created, |peer| peer.lag.caught_up_at.max(self.created))
     }
@@ -161,7 +168,9 @@ impl Peers {
 
     // Statuses.
 
-    /// Stores the status of a member. Returns whether to help the replica: once per `pause`.
+    /// Stores a peer's status, which is `None` if the peer is not a member. Returns whether we
+    /// should send the peer the checkpoint messages that it lacks, which we do at most once per
+    /// `pause`.
     pub(crate) fn on_status(
         &mut self,
         from: ReplicaId,
@@ -207,7 +216,7 @@ impl Peers {
         status.is_some_and(|status| status.stable >= seq)
     }
 
-    /// Returns the highest number that so many peers have executed.
+    /// Returns the highest number that at least `count` peers report having executed.
     pub(crate) fn executed_by(&self, count: usize) -> Seq {
         let mut numbers = Vec::from_iter(self.peers.values().map(Peer::executed));
         numbers.sort_unstable();
@@ -223,7 +232,8 @@ impl Peers {
         statuses.filter(is_ahead).count()
     }
 
-    /// Notes that a view-change or new-view may be on its way to the peers.
+    /// Notes that this replica has left or entered a view. The view-change or new-view may still be
+    /// on its way to the peers, so we wait before we repeat it.
     pub(crate) fn note_view_change(&mut self, now: Instant) {
         self.view_changed = now;
         for peer in self.peers.values_mut() {
@@ -231,7 +241,8 @@ impl Peers {
         }
     }
 
-    /// Whether to send the new-view to a peer that lacks it. The first call in a view begins the wait.
+    /// Whether it is time to forward the new-view to a peer that lacks it. The first call for that
+    /// peer in a view starts a delay, whose length `wait` returns.
     pub(crate) fn is_new_view_due(
         &mut self,
         to: ReplicaId,
@@ -271,8 +282,9 @@ impl Peers {
         let LatestVotes(latest) = &mut self.peers.entry(vote.body.by()).or_default().latest;
         let id = vote.body.id();
 
-        // We keep the highest number, because the signer's log holds that longest. It need not be
-        // the vote that was signed last: a new view votes on lower numbers again.
+        // We keep the vote with the highest sequence number, because it stays longest in the
+        // signer's log. It need not be the vote that was signed last, since a new view votes on
+        // lower numbers again.
         let position = |id: VoteId| (id.seq, id.view);
         if latest.get(&id.kind).is_none_or(|latest| position(latest.id()) < position(id)) {
             latest.insert(id.kind, Arc::new(Signed::clone(vote).into()));

@@ -1,7 +1,9 @@
-//! Sends each peer only what it can take (NC-3), and repeats only what it has lost (VC-15).
+//! Sends proposals only to peers that keep up with them (NC-3), and repeats only the messages that
+//! a peer has lost (VC-15).
 //!
-//! A status shows what its sender lacks, and which marker it has got. What was sent before that
-//! marker is lost.
+//! A peer's status shows which messages it lacks, and the last marker that it got from us. A marker
+//! arrives after everything that was sent before it. So a missing message that we sent before that
+//! marker is lost, and not merely delayed.
 
 use super::Synchroniser;
 use crate::observation::Observation;
@@ -15,7 +17,8 @@ use quorate_message::{Batch, PeerMessage, Signed, SlotStatus, StatusMessage};
 use quorate_pbft::Slot;
 
 impl Synchroniser {
-    /// The other members, and the learners that are in contact.
+    /// The other members, and the learners (replicas that are about to join) that have contacted
+    /// us.
     pub(super) fn followers(&self, replica: &Observation<'_>) -> Vec<ReplicaId> {
         let is_learner = |peer: &ReplicaId| {
             !replica.epoch.committee().has(*peer) && replica.may_have_data(*peer)
@@ -23,8 +26,8 @@ impl Synchroniser {
         replica.others().chain(self.deliveries.peers().filter(is_learner)).collect()
     }
 
-    /// Returns who gets a new proposal: all but those that have not taken the previous ones, if a
-    /// quorum remains (NC-3).
+    /// Returns the recipients of a new proposal. Peers that are too far behind with the earlier
+    /// proposals are skipped, unless the remaining members would not be a quorum (NC-3).
     pub(crate) fn proposal_recipients(
         &mut self,
         seq: Seq,
@@ -49,7 +52,8 @@ impl Synchroniser {
         }
     }
 
-    /// Sends a peer what it has lost, once it has taken the previous repetition.
+    /// Repeats the messages that a peer's status shows to be lost, unless our previous repetition
+    /// may still be in transit.
     pub(super) fn repeat_lost(
         &mut self,
         to: ReplicaId,
@@ -122,7 +126,8 @@ impl Synchroniser {
         for (seq, slot) in replica.views.slots(status.executed.next()).filter(is_settled) {
             let index = usize::try_from(seq.since(status.executed) - 1).unwrap_or(usize::MAX);
             let has = status.slots.get(index).copied().unwrap_or(SlotStatus::Empty);
-            // The peer fetches decided batches, from any replica.
+            // We do not repeat the proposal for a decided number, because the peer can fetch a
+            // decided batch from any replica.
             let lacks_proposal = has == SlotStatus::Empty && !replica.certificates.is_decided(seq);
             if lacks_proposal
                 && replica.views.is_primary()
@@ -151,9 +156,10 @@ impl Synchroniser {
 
 /// Returns how long a peer must have lacked the new-view before this replica sends it (TR-7).
 ///
-/// Our marker shows only that no copy of *ours* is on its way. That of the primary usually is, and
-/// further ones would slow it down. But a faulty primary may withhold it, or send it slowly. So we
-/// leave the primary the time that it needs on the slowest link, and then the backups take turns.
+/// The peer's status can only show that no copy from *us* is on its way. The primary's copy usually
+/// is, and further copies would slow it down. But a faulty primary may withhold the new-view, or
+/// send it slowly. So we allow the primary the time that it would need on the slowest supported
+/// link, and then the backups forward the new-view one after another.
 fn wait_before_forwarding(to: ReplicaId, watchdog: &Watchdog, replica: &Observation<'_>) -> Span {
     let bytes = replica.views.entered().map_or(0, |entered| wire::size(&entered.body));
     if replica.views.is_primary() || bytes <= SMALL_BYTES {

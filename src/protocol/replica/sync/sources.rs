@@ -1,8 +1,12 @@
 //! What this replica expects from each peer, and whom it asks next (TR-3, TR-5).
 //!
-//! A download that is *late* is requested from another peer, too. It still occupies its first
-//! source until the response arrives or a marker shows that it is *lost*. So a full link gets no
-//! further requests. Among the peers that could answer, [`TimeShares`] says whose turn it is.
+//! A download that has timed out is *late*, and is requested from another peer, too. It still
+//! counts against the first peer's limit of open downloads, until the response arrives or a marker
+//! (a message that arrives after all earlier responses) shows that it is *lost*. This way, a
+//! congested link gets no further requests.
+//!
+//! Among the peers that could answer, [`TimeShares`] chooses whom to ask. It gives each peer an
+//! equal *share* of our waiting time, so that a faulty peer can waste only its own share.
 
 use crate::ReplicaSettings;
 use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, Span};
@@ -14,19 +18,23 @@ use std::collections::BTreeMap;
 /// Maximum open downloads of one kind from one peer.
 pub(super) const MAX_OPEN: usize = 8;
 
-/// Maximum bytes of these downloads, if each is as large as we expect from that peer.
+/// Maximum bytes of the open downloads of one kind from one peer, estimated from the size of that
+/// peer's recent responses.
 const MAX_OPEN_BYTES: usize = 2 << 20;
 
 /// The assumed size of a peer's first response.
 const FIRST_BYTES: usize = 512 << 10;
 
-/// A small response lowers the expected size by at most this part of it.
+/// One small response lowers the expected size of a peer's responses by at most `1 / DECAY_DIVISOR`
+/// of that size.
 const DECAY_DIVISOR: usize = 8;
 
-/// A slow response says something about our link for this many times as long as it took.
+/// We remember a peer's last response time, as a sign of how slow our link is, for this many times
+/// its own length.
 const MEMORY_FACTOR: u64 = 10;
 
-/// On a slow link, a source that may be faulty gets this many times as long as a correct one took.
+/// While data keeps arriving, a download's timeout is extended by at most this many times the
+/// response time of a correct peer (TR-3).
 const SPREAD_FACTOR: u64 = 2;
 
 /// Something that one peer is asked for.
@@ -39,8 +47,9 @@ pub(crate) enum Download {
     Part(Seq, Path),
 }
 
-/// Each kind of download has its own room at a peer, and its own shares of time. Otherwise, batches
-/// that the correct peers have deleted would keep us from asking them for the state.
+/// Each kind of download has its own limit of open requests at a peer, and its own shares of
+/// waiting time. Otherwise, unanswered requests for batches that the correct peers have deleted
+/// would keep us from asking those peers for the state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Batch,
@@ -84,7 +93,8 @@ impl Attempts {
 struct Request {
     download: Download,
     asked: Instant,
-    /// False if its source had used up its share of time. Then it is late from the start.
+    /// False if the peer had already used up its share of our waiting time when we asked. The
+    /// request then counts as late from the start, so we may ask another peer at once.
     is_awaited: bool,
 }
 
@@ -96,9 +106,9 @@ struct Source {
     delivered_at: Option<Instant>,
     /// When a large proposal, or a piece of a large message, last arrived.
     piece_at: Option<Instant>,
-    /// When its last proposal arrived.
+    /// When the peer's last proposal arrived.
     proposal_at: Option<Instant>,
-    /// How long its last response took, and until when that counts.
+    /// How long the peer's last response took. We use this value until `remembered_until`.
     response_time: Span,
     remembered_until: Instant,
     /// The peer's own proposals up to this number have arrived, or never will.
@@ -116,7 +126,8 @@ impl Source {
         open < MAX_OPEN && bytes < MAX_OPEN_BYTES
     }
 
-    /// For how long this source suggests that our link may delay a response.
+    /// The extension of download timeouts that this peer's response times would justify, if they
+    /// are caused by our own link being slow.
     ///
     /// An open download counts only with the time that it has taken so far. Its mere existence says
     /// nothing about the link, because a faulty primary can make us ask correct peers again and
@@ -131,9 +142,10 @@ impl Source {
 /// How long a download may take.
 #[derive(Clone, Copy)]
 struct Patience {
-    /// After the request, or after data of its source has last arrived.
+    /// The time after the request, or after the last data from the peer if that is later, at which
+    /// a download becomes late.
     timeout: Span,
-    /// After the request, however much data arrives.
+    /// The time after the request at which a download becomes late even if data keeps arriving.
     limit: Span,
 }
 
@@ -153,7 +165,7 @@ pub(crate) struct Sources {
     members: Committee,
     sources: BTreeMap<ReplicaId, Source>,
     shares: [TimeShares; KINDS.len()],
-    /// Until when the shares include the waits for open downloads.
+    /// The time up to which our waiting for open downloads has been added to `shares`.
     charged: Instant,
     /// When the downloads were last examined.
     examined: Instant,
@@ -179,8 +191,8 @@ impl Sources {
 
     // Shares of time.
 
-    /// Charges the time since the last call to the sources that were awaited. It must precede each
-    /// change of the open downloads.
+    /// Adds the time since the last call to the shares of the peers that we were waiting for. Call
+    /// this before each change to the open downloads.
     fn charge_waits(&mut self, now: Instant) {
         let since = std::mem::replace(&mut self.charged, now);
         if since == now || self.sources.values().all(|source| source.open.is_empty()) {
@@ -198,8 +210,9 @@ impl Sources {
         }
     }
 
-    /// Charges a whole timeout for a request that has brought nothing. We may ask again only with
-    /// our next status, so the source has cost more than the time that it took.
+    /// Adds a whole timeout to the share of a peer whose request has brought nothing. We may not
+    /// ask again until our next status, so even a quick failure costs us more than the time that it
+    /// took.
     pub(super) fn charge_failure(&mut self, peer: ReplicaId, kind: Kind) {
         self.shares[kind as usize].charge(&[peer], self.patience.timeout, self.members);
     }
@@ -212,7 +225,7 @@ impl Sources {
         source.piece_at = Some(now);
     }
 
-    /// Notes a proposal that its primary has sent itself.
+    /// Notes a proposal that came directly from the primary, and not in answer to a fetch.
     pub(crate) fn on_proposal(&mut self, from: ReplicaId, seq: Seq, bytes: usize, now: Instant) {
         let source = self.sources.entry(from).or_default();
         source.proposed = source.proposed.max(seq);
@@ -226,6 +239,7 @@ impl Sources {
         self.sources.entry(from).or_default().delivered_at = Some(now);
     }
 
+    /// Closes the download that a peer has answered, and notes the time and size of the response.
     /// Returns whether the download was open.
     pub(super) fn on_response(
         &mut self,
@@ -242,7 +256,9 @@ impl Sources {
         source.response_time = now.since(source.open.remove(place).asked);
         source.remembered_until = now.plus(source.response_time.times(MEMORY_FACTOR));
 
-        // A few small responses among large ones must not fill a slow link with eight large ones.
+        // The expected size rises at once, but falls only slowly. Otherwise a few small responses
+        // among large ones would let us request `MAX_OPEN` large ones at once, and congest a slow
+        // link.
         let expected = source.expected_bytes.unwrap_or(FIRST_BYTES);
         source.expected_bytes = Some(bytes.max(expected - expected / DECAY_DIVISOR));
         source.delivered_at = Some(now);
@@ -289,9 +305,10 @@ impl Sources {
 
     /// Returns how long downloads may take now.
     ///
-    /// Arriving data extends a timeout only as far as more than `f` sources suggest. One of them is
-    /// correct, so our link may be full. Otherwise a faulty source could trickle a batch that the
-    /// next view needs, and so stall a correct primary.
+    /// Arriving data extends a timeout only as far as the response times of more than `f` peers
+    /// justify. At least one of these peers is correct, so our own link may really be congested.
+    /// Without this limit, a faulty peer could send a batch that the next view needs very slowly,
+    /// and so stall a correct primary.
     fn patience_at(&self, now: Instant, timeout: Span) -> Patience {
         let suggested = self.sources.values().map(|source| source.suggested_extension(now));
         let mut suggested = Vec::from_iter(suggested.filter(|extension| *extension > Span::ZERO));
@@ -324,7 +341,7 @@ impl Sources {
             .map(move |(source, request)| patience.late_at(source, request))
     }
 
-    /// Whether such a download is open and not late.
+    /// Whether a download that matches `is_meant` is open and not late yet.
     pub(super) fn awaits(&self, now: Instant, is_meant: impl Fn(&Download) -> bool) -> bool {
         let patience = self.patience_at(now, self.patience.timeout);
         self.late_times(patience, is_meant).any(|late_at| late_at > now)
@@ -339,12 +356,14 @@ impl Sources {
             && source.delivered_at.is_none_or(is_long_ago)
     }
 
-    /// Returns until when a primary's own copy of a proposal is expected, because earlier data
-    /// still arrives.
+    /// Returns until when we expect the proposal for `seq` to arrive from the primary without a
+    /// fetch. While earlier data from the primary keeps arriving, the proposal may be queued behind
+    /// that data.
     pub(super) fn expects_proposal_until(&self, primary: ReplicaId, seq: Seq) -> Option<Instant> {
         let source = self.sources.get(&primary).filter(|source| source.proposed < seq)?;
         let timeout = self.patience.timeout;
-        // Small proposals that have queued up follow each other closely.
+        // After a small proposal, we wait for only a quarter of the timeout, because small
+        // proposals that have queued up arrive in quick succession.
         let after_small = source.proposal_at.map(|at| at.plus(timeout.halved().halved()));
         source.piece_at.map(|at| at.plus(timeout)).max(after_small)
     }
@@ -358,8 +377,8 @@ impl Sources {
 
     /// Returns the peer to ask for a download now, if any, and notes the request.
     ///
-    /// Each candidate comes with a rank. Only the lowest rank is asked, so a caller that counts its
-    /// attempts there reaches all peers in the end.
+    /// Each candidate comes with a rank, and only candidates of the lowest rank are asked. So a
+    /// caller that raises a peer's rank with each attempt will eventually try all peers.
     pub(super) fn ask(
         &mut self,
         download: &Download,
@@ -369,7 +388,8 @@ impl Sources {
         self.ask_after(self.patience.timeout, download, candidates, now)
     }
 
-    /// Like [`Sources::ask`], with another timeout for the peers that were asked before.
+    /// Like [`Sources::ask`], but uses `timeout` to decide whether earlier requests for this
+    /// download are late.
     pub(super) fn ask_after(
         &mut self,
         timeout: Span,
@@ -390,7 +410,8 @@ impl Sources {
         Some(peer)
     }
 
-    /// Returns the candidate whose turn it is, unless that has no room.
+    /// Returns the candidate to ask next: one of the best rank that has had the least of our
+    /// waiting time. Returns none if these candidates already have too many open downloads.
     pub(super) fn choose(
         &mut self,
         kind: Kind,
@@ -400,7 +421,8 @@ impl Sources {
         self.charge_waits(now);
         let patience = self.patience_at(now, self.patience.timeout);
 
-        // Within a rank, late sources come last. So a dead one costs one timeout, and not its share.
+        // Within a rank, peers with a late download come last. A dead peer then delays us by only
+        // one timeout, instead of being asked again until it has used up its share of time.
         let mut by_priority: BTreeMap<_, Vec<ReplicaId>> = BTreeMap::new();
         for (peer, rank) in candidates {
             let source = self.sources.entry(peer).or_default();
@@ -510,7 +532,8 @@ mod tests {
         assert_eq!(Vec::from_iter(asked), [0, PATIENCE.timeout.0, PATIENCE.limit.0]);
     }
 
-    /// TR-3: the last download on a slow link.
+    /// TR-3: the last download on a slow link has no other open download to compare with, so the
+    /// time of an earlier response counts.
     #[test]
     fn trickling_source_gets_twice_as_long_as_a_correct_one_took() {
         let mut sources = sources();
@@ -524,7 +547,8 @@ mod tests {
         assert_eq!(asked_again, Some(150 + PATIENCE.timeout.0 + 2 * 150));
     }
 
-    /// TR-5: a peer votes early for each number, and sends each proposal just in time.
+    /// TR-5: a faulty peer votes early for each number, so that it is the only one that we can ask
+    /// for the proposal, and then answers just before the timeout.
     #[test]
     fn only_candidate_is_not_awaited_beyond_its_share() {
         let mut sources = sources();

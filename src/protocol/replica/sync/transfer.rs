@@ -5,8 +5,9 @@
 //! their own state changes. For a part that this replica has in an older version, it fetches only
 //! the changes since.
 //!
-//! One peer's word can begin a transfer. So a replica whose own state is right goes on executing
-//! the batches that it can get, and the quicker way to the checkpoint wins.
+//! The answer of a single peer can start a transfer, which may turn out to be unnecessary. So a
+//! replica whose own state is right goes on executing the batches that it can get, and uses
+//! whichever way reaches the checkpoint first.
 
 use super::Synchroniser;
 use super::sources::{Download, MAX_OPEN, Sources};
@@ -52,9 +53,10 @@ impl Transfer {
 
     /// Whether too few peers are left that could send the rest of this state (SY-3).
     ///
-    /// A new target wastes all parts that are on their way. The faulty peers and those that are
-    /// behind are fewer than `Q - 1`, so they cannot cause that at each checkpoint. Peers that we
-    /// cannot reach count, too, because we would otherwise wait for them until a partition ends.
+    /// Switching to a later checkpoint wastes all parts that are on their way. So we require a
+    /// quorum less one of useless peers: the faulty peers and those that are behind are fewer than
+    /// that, and cannot force a switch at each checkpoint. Peers that we cannot reach count, too,
+    /// because we would otherwise wait for them until a partition ends.
     fn is_state_gone(&self, sources: &Sources, replica: &Observation<'_>) -> bool {
         let members = replica.epoch.committee();
         let useless = replica.others().filter(|peer| {
@@ -68,7 +70,8 @@ impl Transfer {
     /// Returns the peers that may have the state.
     fn candidates(&mut self, mut peers: Vec<ReplicaId>) -> Vec<ReplicaId> {
         if peers.iter().all(|peer| self.excluded.contains(peer)) {
-            // Try all again: some may have reached the checkpoint since.
+            // All peers have failed, so we try them all again: some may have reached the checkpoint
+            // since.
             self.excluded.clear();
         }
         peers.retain(|peer| !self.excluded.contains(peer));
@@ -97,13 +100,15 @@ impl Transfer {
         fetches
     }
 
-    /// Whether a part of this size has left its subtree incomplete, although it had much room.
+    /// Whether the part that we just received, of size `bytes`, left its subtree incomplete
+    /// although it was much smaller than we had allowed.
     fn has_ended_early(&self, path: &Path, bytes: usize) -> bool {
         let (_, requested) = self.assembly.query(path, PART_BYTES);
         self.assembly.is_open(path) && bytes + PART_BYTES / 2 < requested
     }
 
-    /// Adds what is still missing of a part.
+    /// Verifies a received part, and adds the pieces of it that we still lack. A peer that sent a
+    /// wrong part is excluded from this transfer.
     fn add_part(
         &mut self,
         from: ReplicaId,
@@ -150,8 +155,9 @@ impl Synchroniser {
                     replica.executor.state().tree().clone()
                 };
 
-                // Peers can send only the changes since our state, but not if that state was never
-                // one of theirs.
+                // If our state is an earlier version of the target, we can ask the peers for just
+                // the changes since then. That does not work if we have diverged or lack the
+                // cluster's first state, because the peers never had our state.
                 let is_unrelated = replica.states.is_diverged() || replica.executor.lacks_base();
                 let download = if is_unrelated { TreeDownload::new } else { TreeDownload::later };
                 Transfer::new(target, download(digest, own))
@@ -211,7 +217,8 @@ impl Synchroniser {
             self.sources.expect_large_responses(from);
         }
 
-        // Even a useless answer has made room at its source.
+        // Even after a useless answer, the peer has one open download less, so we may be able to
+        // request another part.
         self.continue_transfer(replica, out);
         result
     }
@@ -234,8 +241,8 @@ impl Synchroniser {
         transfer.excluded.insert(from);
         let is_gone = transfer.excluded.len() + 1 >= replica.epoch.committee().size();
         if is_gone && replica.states.best().is_none_or(|best| best.seq() <= seq) {
-            // The peers have later states. The transfer continues at the next tick, with the
-            // certificate of one of them.
+            // No peer can send this state, so they have probably moved on to later ones. We ask for
+            // a later certificate, and the transfer switches to it at the next tick.
             out.send(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
             return Ok(());
         }
@@ -256,10 +263,12 @@ impl Synchroniser {
         }
     }
 
-    /// Lets a transfer ask again, if `W` peers have failed it and no later state is certified (SY-3).
+    /// Lets a transfer ask its excluded peers again, if `f + 1` are excluded and there is no later
+    /// certified state to switch to (SY-3).
     ///
-    /// One of them is correct, and may have got the state since. After a split, it may even have sent
-    /// a part of another state. Those that remain may never answer.
+    /// At least one excluded peer is correct, and may have obtained the state since. That holds
+    /// even if it sent a wrong part, which a correct peer can do after a split. The peers that are
+    /// not excluded may be faulty, and never answer.
     pub(super) fn reconsider_sources(&mut self, replica: &Observation<'_>) {
         if let Some(transfer) = &mut self.transfer
             && transfer.excluded.len() >= replica.epoch.committee().weak_quorum()

@@ -1,8 +1,8 @@
 //! Complaints, and when they end a view (VC-4, VC-6).
 //!
-//! A complaint says "I want this view or a later one". `W` complaints make every replica complain,
-//! and `Q` make it leave. So the faulty replicas cannot end a view, and no correct replica leaves
-//! one alone.
+//! A complaint says "I want this view or a later one". A replica joins in once `W` (that is,
+//! `f + 1`) members have complained, and leaves its view once a quorum of `Q` members have. So the
+//! faulty replicas cannot end a view by themselves, and no correct replica leaves a view alone.
 
 use crate::ViewChangeReason;
 use quorate_core::types::{Committee, ReplicaId, View};
@@ -48,13 +48,14 @@ impl Complaints {
         self.wanted_by(replica) > about
     }
 
-    /// Returns the highest view that `W` members want, if this replica does not want it yet (VC-6).
+    /// Returns the highest view that `f + 1` members want, if this replica does not want it yet.
+    /// One of these members is correct, so this replica joins their complaint (VC-6).
     pub(crate) fn view_to_join(&self, current: View, committee: Committee) -> Option<View> {
         let own = self.wanted_by(self.id).max(current);
         self.wanted_by_at_least(committee.weak_quorum()).filter(|view| *view > own)
     }
 
-    /// Returns the highest view that `Q` members want, if it is above the current one (VC-4).
+    /// Returns the highest view that a quorum wants, if it is above the current one (VC-4).
     pub(crate) fn view_to_ask_for(&self, current: View, committee: Committee) -> Option<View> {
         self.wanted_by_at_least(committee.quorum()).filter(|view| *view > current)
     }

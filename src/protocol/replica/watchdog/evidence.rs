@@ -15,9 +15,9 @@ pub const MAX_EVIDENCE: usize = 64;
 /// Maximum size of a record of evidence, in bytes. Two conflicting new-views can be very large.
 const MAX_EVIDENCE_BYTES: u64 = 4 << 20;
 
-/// Maximum size of a record that a compacted log repeats, in bytes. A restart may forget larger
-/// ones, which only lets the accused be primary again: the node keeps the operators' copy in a
-/// file.
+/// Maximum size of a record of evidence that is written again when the log is compacted, in bytes.
+/// A restart may forget larger records. That only lets the accused replica be the primary again,
+/// because the node keeps a copy for the operators in a separate file.
 pub const MAX_REPEATED_EVIDENCE_BYTES: usize = 64 << 10;
 
 /// Whether two records accuse the same replica of the same kind of conflict.
@@ -69,14 +69,15 @@ impl Accusations {
         true
     }
 
-    /// Restores evidence from the log, which may repeat it.
+    /// Restores evidence from the log, which may contain the same record several times.
     pub(crate) fn restore(&mut self, evidence: Verified<Evidence>) {
         if !self.records.contains(&evidence) {
             self.records.push(evidence);
         }
     }
 
-    /// The records that a compacted log repeats.
+    /// The records that are written again when the log is compacted, so that they survive a
+    /// restart.
     pub(crate) fn repeated(&self) -> impl Iterator<Item = Evidence> {
         let small = self
             .records
@@ -94,8 +95,8 @@ impl Accusations {
 
     /// Whether this replica skips a view, because its primary is proven faulty (VC-21).
     ///
-    /// With evidence against more than `f` replicas, it skips none: views might never stop
-    /// changing.
+    /// With evidence against more than `f` replicas, this replica skips no view, because the view
+    /// changes might otherwise never end.
     pub(crate) fn skips(&self, view: View) -> bool {
         let committee = self.epoch.committee();
         let primary = committee.primary(view);

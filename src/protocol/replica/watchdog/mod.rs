@@ -11,9 +11,10 @@
 //! | VC-20, term | the primary has led for a little longer than its predecessors |
 //! | VC-21, no primary | the primary has resigned, is unavailable, or is proven faulty |
 //!
-//! A backup never asks *why* something waits, because a hostile client could arrange any answer. So
-//! such a client can have a correct primary replaced after one deadline. That gains its party
-//! nothing: a view change is cheap, and the term of its own replica shrinks with those of the others.
+//! A backup never asks *why* something waits, because a hostile client could make any excuse look
+//! true or false. So such a client can have a correct primary replaced after one deadline. But the
+//! organisation behind that client gains nothing: a view change is cheap, and when the terms of
+//! other primaries are cut short, the term of its own replica shrinks, too.
 //!
 //! # Invariants
 //!
@@ -52,14 +53,15 @@ use std::sync::Arc;
 use terms::Terms;
 use timeout::Timeouts;
 
-/// The lag above which a replica is passed over as the primary, in status intervals of an idle
-/// cluster (VC-21).
+/// A replica that lags by more than this is skipped when it is its turn to be the primary. The unit
+/// is the status interval of an idle cluster (VC-21).
 const MAX_LAG_INTERVALS: u64 = 3;
 
-/// A slow primary may take this many times as long for a batch as the nominal core (VC-1).
+/// We allow the primary this many times a batch's nominal execution time before we count its
+/// silence, because its machine may be slow (VC-1).
 const MAX_SLOWNESS: u64 = 6;
 
-/// Watches the primary.
+/// Watches the primary, and decides when this replica should complain about it.
 pub(crate) struct Watchdog {
     pub(crate) complaints: Complaints,
     pub(crate) timeouts: Timeouts,
@@ -67,19 +69,22 @@ pub(crate) struct Watchdog {
     terms: Terms,
     /// How far this replica is behind the others.
     own_lag: Lag,
-    /// The view whose clocks run.
+    /// The view for which the timers and the term are running.
     view: View,
-    /// No wait counts from before this: when this replica asked for the view, or began to vote.
+    /// When this replica asked for the view, or began to vote. Time that something has waited
+    /// before then does not count against the primary.
     timed_from: Instant,
     /// When a batch was last executed, or the timers were restarted.
     last_progress: Instant,
-    /// Until when the cluster counts as busy, even if nothing waits here.
+    /// Until when the cluster counts as busy, even if nothing waits here. Only busy time uses up a
+    /// primary's term.
     busy_until: Instant,
     /// Until when the primary may be silent because it executes a batch or begins its view.
     excused_until: Instant,
-    /// Since when the epoch needs empty batches (CP-4).
+    /// Since when the primary has been expected to propose batches even without requests, for
+    /// example to reach the end of the epoch (CP-4).
     empty_batches_owed: Option<Instant>,
-    /// The time up to this instant has counted for the term and the timeout.
+    /// The time up to which `on_tick` has updated the used term and the adaptive timeout.
     counted_until: Instant,
     /// Whether this process is about to stop, and so resigns whenever it is the primary.
     is_stopping: bool,
@@ -153,8 +158,9 @@ impl Watchdog {
         replica.may_vote && !self.complaints.has_complained(replica.id, replica.views.current())
     }
 
-    /// Returns when the oldest wait in this view began. During a hold for debt (SC-4), that is in
-    /// the future.
+    /// Returns when this replica began its oldest wait for the primary in this view. The time is in
+    /// the future if only requests of rate-limited clients wait, which the primary must still hold
+    /// back (SC-4).
     fn oldest_wait(&self, pool: &Pool, replica: &Observation<'_>) -> Option<Instant> {
         if !replica.views.is_active() {
             return Some(self.timed_from);
@@ -170,10 +176,12 @@ impl Watchdog {
         Some(oldest.max(self.timed_from))
     }
 
-    /// The same, unless this replica's own lag may explain that wait (VC-3).
+    /// Like `oldest_wait`, but returns none if the wait may be due to this replica's own lag, and
+    /// not to the primary (VC-3).
     ///
-    /// A faulty primary can keep a backup slightly behind for ever. So a lag only postpones the
-    /// verdict, until this replica has executed all that the others had at the deadline.
+    /// A faulty primary can keep a backup slightly behind for ever, so lag must not excuse the
+    /// primary for good. The wait counts again once this replica has executed everything that the
+    /// others had executed when the deadline passed.
     fn waiting_since(
         &self,
         pool: &Pool,
@@ -188,7 +196,8 @@ impl Watchdog {
         (!is_exempt).then_some(since)
     }
 
-    /// This replica has executed all that the others had executed at this time (VC-3).
+    /// Returns the latest time for which this replica has executed all that the others had executed
+    /// by then (VC-3).
     pub(crate) fn caught_up_at(&self, peers: &Peers, replica: &Observation<'_>) -> Instant {
         if is_behind(peers, replica) { self.own_lag.caught_up_at() } else { replica.now }
     }
@@ -205,7 +214,8 @@ impl Watchdog {
         waiting_since.max(last_sign_of_life).plus(self.timeouts.view_change())
     }
 
-    /// Whether the timeout may be too short for this network (VC-8).
+    /// Whether the primary is silent, or nothing was executed for half a deadline while something
+    /// waits. Such a stall suggests that the timeout may be too short for this network (VC-8).
     ///
     /// A missed deadline alone does not suggest that, because any client can cause one. But no
     /// client can keep a correct primary from executing anything at all.
@@ -244,14 +254,16 @@ impl Watchdog {
 
     // Events.
 
-    /// Starts the clocks of a view that this replica asks for. So a late new-view buys no time.
+    /// Starts the timers of a view as soon as this replica asks for it, so that the new primary
+    /// gains no time by sending its new-view late.
     pub(crate) fn on_ask_for_view(&mut self, view: View, peers: &Peers, replica: &Observation<'_>) {
         let committee = replica.epoch.committee();
         let primary = committee.primary(view);
         self.start_clocks_of(view, committee, replica.now);
 
-        // A faulty primary can keep its successor behind, so that it is passed over (VC-21). That
-        // lost turn must shorten its own next term, like any other.
+        // The view of a reachable primary counts towards the length of later terms, even if we
+        // never enter it. A faulty primary can keep its successor behind, so that the successor is
+        // skipped (VC-21), and that lost turn must shorten the faulty primary's own next term.
         let is_heard = peers.is_heard(primary, replica.now, max_lag(replica));
         if primary == replica.id || (is_heard && !peers.is_disconnected(primary)) {
             self.terms.on_primary_alive();
@@ -273,7 +285,8 @@ impl Watchdog {
         self.terms.on_primary_alive();
     }
 
-    /// Begins the first view of an epoch. A primary that stays gets no new term.
+    /// Begins the first view of an epoch. If the primary stays the same, its current term
+    /// continues.
     pub(crate) fn begin_epoch(
         &mut self,
         epoch: &Arc<ActiveEpoch>,
@@ -307,7 +320,9 @@ impl Watchdog {
         let waited = waiting_since.map_or(Span::ZERO, |since| now.since(since));
         self.terms.add_busy_time(after_execution.plus(waited).min(passed));
 
-        // A network that takes long to deliver our complaint must not look calm meanwhile.
+        // Time without a stall eventually lowers the timeout. We do not count the time after our
+        // own complaint, because a network that takes long to deliver the complaint would otherwise
+        // look healthy.
         if self.is_stalled(pool, peers, replica) {
             self.timeouts.on_stall(replica.views.primary());
         } else if self.is_content(replica) {
@@ -326,21 +341,24 @@ impl Watchdog {
     pub(crate) fn on_progress(&mut self, now: Instant) {
         self.last_progress = now;
 
-        // Clients ask the primary first. So a backup cannot tell a short idle gap from a primary
-        // that dawdles over requests which only it has.
+        // Clients send their requests to the primary first, so a backup cannot tell a short idle
+        // gap from a primary that delays requests which only it has. We therefore count the cluster
+        // as busy for a whole deadline after each progress.
         self.busy_until = now.plus(self.timeouts.deadline());
     }
 
-    /// Notes the work of a batch whose execution began at this time. The primary executes it at
-    /// about the same time, and sends nothing meanwhile.
+    /// Excuses the primary's silence for the duration of a batch that we began to execute at
+    /// `began`. The primary executes the same batch at about the same time, and sends nothing
+    /// meanwhile.
     pub(crate) fn on_work(&mut self, work: Work, began: Instant) {
         let until = began.plus(work.times(MAX_SLOWNESS).time());
         self.excused_until = self.excused_until.max(until);
     }
 
-    /// Notes that the view-changes may fill the new primary's link for this long. Its new-view then
-    /// does so again. TCP can stall one of its connections for seconds meanwhile, and our own check of
-    /// the new-view holds up that connection, too. So silence says nothing about the primary (TR-8).
+    /// Excuses the new primary's silence after we have sent it a large view-change (TR-8). The
+    /// view-changes may fill its link for the time `transfer`, and its new-view for as long again.
+    /// Meanwhile, TCP can stall one of its connections for seconds, and our own check of the
+    /// new-view holds up its later messages, too.
     pub(crate) fn on_large_view_change(&mut self, transfer: Span, now: Instant) {
         let until = now.plus(transfer.times(2).min(self.timeouts.deadline()));
         self.excused_until = self.excused_until.max(until);
@@ -351,7 +369,8 @@ impl Watchdog {
         self.is_stopping = true;
     }
 
-    /// Notes whether the primary owes empty batches (CP-4). Returns whether that begins now.
+    /// Notes whether the primary must propose batches even without requests (CP-4). Returns whether
+    /// this duty has just begun.
     pub(crate) fn track_empty_batches(&mut self, is_owed: bool, now: Instant) -> bool {
         let begins = is_owed && self.empty_batches_owed.is_none();
         self.empty_batches_owed = is_owed.then(|| self.empty_batches_owed.unwrap_or(now));
@@ -367,7 +386,7 @@ impl Watchdog {
         self.terms.used(self.timeouts.deadline())
     }
 
-    /// No wait for the primary counts from before this time.
+    /// The time from which waits count against the current primary.
     pub(crate) fn timed_from(&self) -> Instant {
         self.timed_from
     }
@@ -401,8 +420,9 @@ fn max_lag(replica: &Observation<'_>) -> Span {
 
 /// Returns when the oldest undecided proposal arrived.
 ///
-/// After a restart, executed batches must be decided again: a peer that lacks them may find the
-/// commit certificates nowhere else.
+/// A batch that we have executed counts as undecided if we lack its commit certificate, as can
+/// happen after a restart. It must be decided again, because a peer that is behind may find the
+/// certificate nowhere else.
 fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
     let proposals = replica
         .proposals
@@ -413,8 +433,9 @@ fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
 
 /// Whether this replica waits for its peers or for a checkpoint, not for the primary (VC-3).
 ///
-/// Replicas that have left the view do not count as ahead: the primary could send certificates only
-/// to one of them, and keep all others behind.
+/// Only peers that are still in our view count as ahead. Otherwise a faulty primary could send
+/// commit certificates only to a replica that has left the view, and keep all others behind without
+/// being blamed.
 pub(crate) fn is_behind(peers: &Peers, replica: &Observation<'_>) -> bool {
     let executed = replica.executed;
     let certified = replica.states.highest_certified();

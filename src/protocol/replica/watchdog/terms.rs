@@ -1,11 +1,13 @@
-//! How long a primary may lead: a little longer than its predecessors have (VC-20).
+//! The **term** of a primary: how long it may lead before it is routinely replaced. Each term is a
+//! little longer than the recent ones have actually lasted (VC-20).
 //!
-//! A hostile client can end the term of each correct primary after one deadline. With a fixed term,
-//! its party's replica would then lead for most of the time. With matched terms, whoever shortens
-//! the terms of others shortens its own: after three terms of 4 s, the fourth replica gets 5 s.
+//! A hostile client can end the term of each correct primary after one deadline. If terms had a
+//! fixed length, a faulty replica that colludes with that client would then lead for most of the
+//! time. Because each term is matched to the previous ones, whoever shortens the terms of others
+//! shortens its own: after three terms of 4 s, the fourth replica gets 5 s.
 //!
-//! Backups need not agree on these times. A view lasts at least until one correct backup finds the
-//! term over, and at most until `W` of them do.
+//! Backups need not agree on these times. A view lasts at least until one correct backup finds that
+//! the term is over, and at most until `f + 1` correct backups do.
 
 use quorate_core::types::{Committee, Span};
 use std::collections::VecDeque;
@@ -15,11 +17,11 @@ use std::collections::VecDeque;
 const GROWTH_DIVISOR: u64 = 4;
 
 pub(super) struct Terms {
-    /// The setting `term`.
+    /// The maximum length of a term, from the setting `term`.
     longest: Span,
     /// The busy times of the last `n - 1` views with a living primary, the latest first.
     earlier: VecDeque<Span>,
-    /// What follows from them for the current view.
+    /// The length of the current term, as computed from the mean of `earlier`.
     matched: Span,
     busy: Span,
     is_primary_alive: bool,
@@ -36,13 +38,14 @@ impl Terms {
         }
     }
 
-    /// The length of the current term. Less than a deadline might not suffice for a single batch.
+    /// The length of the current term. It is at least one deadline, because a shorter term might
+    /// not suffice for a single batch.
     pub(super) fn length(&self, deadline: Span) -> Span {
         self.matched.max(deadline)
     }
 
-    /// How much of the current term is used. A view that outlasts it, because no quorum is there to
-    /// end it, earns its successors nothing.
+    /// How much of the current term is used, up to its length. A view can outlast its term if there
+    /// is no quorum to end it, and that extra time must not lengthen later terms.
     pub(super) fn used(&self, deadline: Span) -> Span {
         self.busy.min(self.length(deadline))
     }
@@ -55,9 +58,11 @@ impl Terms {
         self.is_primary_alive = true;
     }
 
-    /// Ends the current term, and begins one whose primary may be dead.
+    /// Ends the current term and begins the next one. The new primary counts as dead until
+    /// `on_primary_alive` is called.
     pub(super) fn begin_next(&mut self, deadline: Span, committee: Committee) {
-        // If the views of a dead replica counted as zeros, all terms would shrink to the minimum.
+        // We ignore the views of a dead primary. If they counted as terms of length zero, all terms
+        // would shrink to the minimum.
         if self.is_primary_alive {
             self.earlier.push_front(self.used(deadline));
         }
@@ -96,7 +101,8 @@ mod tests {
 
     const DEADLINE: Span = Span::seconds(4);
 
-    /// The term after views with these busy seconds. A view with none had a dead primary.
+    /// Returns the term that follows views which were busy for these numbers of seconds. `None`
+    /// stands for a view with a dead primary.
     fn term_after(views: &[Option<u64>]) -> Span {
         let mut terms = Terms::new(Span::seconds(60));
         for view in views {

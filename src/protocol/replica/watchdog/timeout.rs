@@ -1,10 +1,12 @@
 //! The view-change timeout (VC-8), and the agreement time that other timers scale with.
 //!
-//! The timeout must grow until a correct primary can work on this network. But every bound on a
-//! faulty primary is a multiple of it, so faulty replicas must neither make it grow, nor keep it
-//! from shrinking again. So a timeout is on trial for `n` deadlines. It doubles once `W`
-//! different primaries have stalled, because one of them is correct. If the trial ends without
-//! that, it halves.
+//! The timeout must grow until a correct primary can work on this network. But every limit on the
+//! delay that a faulty primary can cause is a multiple of the timeout, so faulty replicas must
+//! neither make it grow, nor keep it from shrinking again.
+//!
+//! Each value of the timeout therefore gets a **trial** period of `n` deadlines. The timeout
+//! doubles once `f + 1` different primaries have **stalled** (fallen silent, or made no progress),
+//! because one of them is correct. If the trial ends before that happens, the timeout halves.
 
 use crate::ReplicaSettings;
 use quorate_core::types::{Committee, ReplicaId, Span};
@@ -42,9 +44,9 @@ pub(crate) struct Timeouts {
     view_change: Span,
     /// The primaries that have stalled in the current trial.
     stalled: BTreeSet<ReplicaId>,
-    /// The time of that trial so far, without its stalls.
+    /// How long the current trial of the timeout has lasted, not counting stalls.
     calm: Span,
-    /// From the acceptance of a proposal to its execution.
+    /// Samples of the time from the acceptance of a proposal to its execution.
     agreement: Samples,
 }
 
@@ -64,7 +66,8 @@ impl Timeouts {
         self.view_change
     }
 
-    /// How long anything may wait for the primary (VC-2).
+    /// How long a request or proposal may wait for the primary before this replica complains
+    /// (VC-2).
     pub(crate) fn deadline(&self) -> Span {
         self.view_change.times(DEADLINE_TIMEOUTS)
     }
@@ -73,15 +76,17 @@ impl Timeouts {
         self.stalled.insert(primary);
     }
 
-    /// The timeout grows only between views, so that no primary extends its own deadline.
+    /// Doubles the timeout if `f + 1` primaries have stalled. This happens only between views, so
+    /// that no primary can extend its own deadline by stalling.
     pub(super) fn on_next_view(&mut self, committee: Committee) {
         if self.stalled.len() >= committee.weak_quorum() {
             self.begin_trial(self.view_change.times(2).min(self.settings.max_view_change_timeout));
         }
     }
 
-    /// Counts time without a stall. While a request is stuck, no view outlasts a deadline. So each
-    /// replica has had its turn before the trial is passed.
+    /// Counts time without a stall, and halves the timeout after `n` deadlines of it. While a
+    /// request is stuck, no view lasts longer than a deadline, so each replica has had its turn as
+    /// the primary by then.
     pub(super) fn on_calm(&mut self, time: Span, committee: Committee) {
         self.calm = self.calm.plus(time);
         if self.calm >= self.deadline().times(committee.size() as u64) {
@@ -104,7 +109,8 @@ impl Timeouts {
         self.agreement.median()
     }
 
-    /// How long this replica waits for others to check a batch (OP-2).
+    /// How long this replica waits for other backups to check the client signatures in a batch,
+    /// before it checks them itself (OP-2).
     ///
     /// This is the usual agreement time, which covers the syncs and messages of the others. It has
     /// a configured minimum, and a maximum of a quarter of the view-change timeout.
