@@ -3,10 +3,11 @@
 //! Quorums keep a faulty replica from deceiving a client, but not from wasting its CPU time. So a
 //! replica is disconnected for a while if it sends what no correct one does: see [`Offence`].
 //!
-//! A flood is the hard case, because a busy client gets any number of responses from correct
-//! replicas, too. But whatever a client accepts must come from `f + 1` replicas, so correct ones
-//! send about equally much. Each replica therefore has a budget that grows with the traffic of the
-//! `(f + 1)`-th busiest one. Faulty replicas cannot raise that above the traffic of a correct one.
+//! A flood is the hard case, because correct replicas also send a busy client any number of
+//! responses. But whatever a client accepts must come from `f + 1` replicas, so correct replicas
+//! send similar amounts. Each replica therefore has a budget that grows with the traffic of the
+//! `(f + 1)`-th busiest replica. The `f` faulty replicas cannot raise that figure above the traffic
+//! of a correct replica.
 
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{Committee, Instant, ReplicaId, Span};
@@ -16,14 +17,16 @@ use std::fmt;
 /// The replicas' traffic is compared at this interval.
 const INTERVAL: Span = Span::milliseconds(250);
 
-/// A replica may cost this many times as much as the `(f + 1)`-th busiest one.
+/// A replica may cost the client this many times as much CPU time as the `(f + 1)`-th busiest
+/// replica does.
 const MAX_FACTOR: u64 = 2;
 
-/// Beyond that, it may use one sixteenth of a core: about 6,000 messages or 30 MB per second.
+/// In addition to what `MAX_FACTOR` allows, each replica may use one sixteenth of a core, which is
+/// about 6,000 messages or 30 MB per second.
 const OWN_SHARE: u64 = 16;
 
-/// The most CPU time that a replica can save up. It covers the backlog of a correct one that was
-/// paused.
+/// The most unused budget that a replica can save up, in CPU time. The reserve lets a correct
+/// replica deliver its backlog after a pause without being taken for a flooder.
 const RESERVE: Span = Span::milliseconds(500);
 
 /// Estimated CPU time for a message, without its bytes.
@@ -103,7 +106,7 @@ pub(super) fn cost_of(bytes: u64, reads: usize) -> Span {
 struct Allowance {
     /// The CPU time that the replica may still use.
     balance: Span,
-    /// What it has cost since the last comparison.
+    /// The CPU time that the replica has cost since the last comparison.
     spent: Span,
 }
 
@@ -124,8 +127,8 @@ struct Suspension {
 pub(super) struct AbuseDetector {
     allowances: BTreeMap<ReplicaId, Allowance>,
     compared_at: Instant,
-    /// The latest suspension of each replica. It is found by the key, because a successor may get
-    /// the same number.
+    /// The latest suspension of each replica, by TLS key. We don't use the replica's ID, because a
+    /// replacement may get the same ID, and must not inherit the suspension.
     suspensions: BTreeMap<PublicKey, Suspension>,
 }
 
@@ -135,7 +138,8 @@ impl AbuseDetector {
         allowance.spent = allowance.spent.plus(cost);
     }
 
-    /// Settles the allowances, if that is due. Returns the replicas that have exceeded their budget.
+    /// Once per `INTERVAL`, credits each replica with its budget and deducts what it has cost.
+    /// Returns the replicas that have exceeded their budget.
     pub(super) fn find_floods(&mut self, now: Instant, committee: Committee) -> Vec<ReplicaId> {
         let elapsed = now.since(self.compared_at);
         if elapsed < INTERVAL {
@@ -187,8 +191,8 @@ mod tests {
 
     const MEGABYTE: u64 = 1_000_000;
 
-    /// Each replica sends so many megabytes per second, for so many seconds. Returns the first one
-    /// that is found to flood.
+    /// Simulates phases, each given as its length in seconds and the megabytes per second that each
+    /// replica sends. Returns the first replica that is found to flood.
     fn first_flood(phases: &[(u64, &[u64])]) -> Option<u16> {
         let mut detector = AbuseDetector::default();
         let mut now = Instant(0);

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Maximum requests that wait for the task task.
+/// Maximum requests that are queued for the client's background task.
 const MAX_COMMANDS: usize = 1_024;
 
-/// Maximum frames of replicas that wait for the task task.
+/// Maximum frames from replicas that are queued for the client's background task.
 const MAX_FRAMES: usize = 1_024;
 
 pub(super) type MessageObserver = Arc<dyn Fn(ReplicaId, &ToClient) + Send + Sync>;
@@ -85,7 +85,8 @@ impl ClientBuilder {
         }
     }
 
-    /// Sets how long each request waits for its outcome. Default: `settings.timeout` of the file.
+    /// Sets how long each request waits for its outcome. The default is `settings.timeout` in the
+    /// client's configuration file.
     pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.settings.timeout = Span::from(timeout).max(Span(1));
         self
@@ -102,7 +103,7 @@ impl ClientBuilder {
         ClientBuilder { observer: Some(Arc::new(observer)), ..self }
     }
 
-    /// The genesis and the addresses of the replicas.
+    /// The cluster's genesis (its founding configuration) and the addresses of the replicas.
     #[doc(hidden)]
     pub fn directory(&self) -> &Arc<Directory> {
         &self.directory
@@ -110,8 +111,9 @@ impl ClientBuilder {
 
     /// Starts a client on the current Tokio runtime, and connects it to all replicas.
     ///
-    /// Does not wait for the connections: requests wait for them, until their timeout. Fails if the
-    /// TLS key is invalid. Any number of clients may use the same keys, each with its own session.
+    /// This method returns without waiting for the connections to open. Instead, each request waits
+    /// for them until its timeout. It fails if the TLS key is invalid. Any number of clients may
+    /// use the same keys, each with its own session.
     pub async fn connect(self) -> Result<Client, ConnectError> {
         let genesis = Arc::clone(self.directory.genesis());
         let endpoint = Endpoint::new(

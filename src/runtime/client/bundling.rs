@@ -12,10 +12,12 @@ use quorate_session::Done;
 use quorate_session::requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
 use std::collections::VecDeque;
 
-/// Bytes that are worth a round of votes. Waiting for more would leave the replicas idle.
+/// A bundle of this size is worth its own round of consensus, so it counts as full. Waiting for
+/// more bytes would only leave the replicas idle.
 const ENOUGH_BYTES: u64 = 512 << 10;
 
-/// Maximum time for which a write without a caller waits.
+/// If a write's caller has stopped waiting, the write is discarded once it has been queued for this
+/// long.
 const MAX_ABANDONED: Span = Span::seconds(1);
 
 /// The operations of one caller.
@@ -41,8 +43,9 @@ pub(super) struct Bundler {
 }
 
 impl Write {
-    /// Whether the caller has gone, and the write has waited for long, as in an outage. Then it
-    /// would surprise everyone. A write that was submitted just before its process ended is sent.
+    /// Whether the caller has stopped waiting and the write has been queued for long, as happens in
+    /// an outage. We discard such a write, because nobody expects it to take effect any more. A
+    /// recent write is still sent, such as one submitted just before its process exits.
     fn is_abandoned(&self, now: Instant) -> bool {
         self.reply.is_closed() && self.submitted.plus(MAX_ABANDONED) <= now
     }
@@ -112,7 +115,8 @@ impl Bundler {
         let first = self.writes.pop_front()?;
         self.operations -= first.count();
         self.bytes -= first.bytes();
-        // A count that drifts would close the queue for good, but only after a long time.
+        // If these counters drifted upwards, `has_room` would eventually stay false for ever. The
+        // assertion exposes such a bug long before that.
         debug_assert!(!self.writes.is_empty() || (self.operations == 0 && self.bytes == 0));
         Some(first)
     }
@@ -140,7 +144,8 @@ impl Bundler {
     /// When a bundle is due or a caller's deadline passes, if no bundle ends before that.
     pub(super) fn due(&self, now: Instant, in_progress: usize) -> Option<Instant> {
         let first = self.writes.front()?;
-        // A bundle that is overdue waits for room, which an outcome will make.
+        // If the bundle is already due, it is waiting for a request in progress to finish. That
+        // outcome will wake the task, so the bundle needs no timer.
         let due = Some(self.pacing.due(in_progress)).filter(|due| *due > now);
         due.into_iter().chain([first.deadline]).min()
     }
@@ -150,7 +155,8 @@ impl Bundler {
         self.pacing.on_done(now, now.since(sent), callers);
     }
 
-    /// Puts callers back to the front, in their order.
+    /// Returns the callers of a bundle that could not be submitted to the front of the queue, in
+    /// their original order.
     pub(super) fn put_back(&mut self, callers: Callers) {
         for Caller { reply, operations, submitted, deadline } in callers.into_iter().rev() {
             let write = Write { operations, submitted, deadline, reply };
@@ -180,7 +186,8 @@ impl Bundler {
         while let Some(next) = self.pop_if(|next| {
             let fits = all.len() as u64 + next.count() <= max_operations
                 && bytes + next.bytes() <= max_bytes;
-            // Empty and oversized writes go alone, so that their refusal concerns only them.
+            // The session refuses an empty or oversized write. Such a write gets a bundle to
+            // itself, so that the refusal does not affect other callers.
             callers.is_empty() || (!all.is_empty() && next.count() > 0 && fits)
         }) {
             if next.is_abandoned(now) {

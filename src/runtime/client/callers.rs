@@ -1,4 +1,5 @@
-//! The callers that wait for a request. Several share one if their operations form one bundle.
+//! The callers that wait for a request. Several callers share one request if their operations were
+//! combined into a bundle.
 
 use super::error::Error;
 use quorate_core::types::Instant;
@@ -45,7 +46,7 @@ pub(super) struct Caller {
 /// The callers of one bundle, in the order of their operations. Never empty.
 pub(super) type Callers = Vec<Caller>;
 
-/// Who waits for the outcome of a ticket.
+/// The callers that wait for the outcome of one request that the session has accepted.
 pub(super) enum Pending {
     Bundle(Callers),
     Call(Call),

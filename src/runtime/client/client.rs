@@ -36,15 +36,17 @@ pub struct Client {
     pub(super) data: mpsc::Sender<Submission>,
     pub(super) began: tokio::time::Instant,
     pub(super) timeout: Duration,
-    /// Executes the batches of a ledger. `None` stands for the key-value store.
+    /// The service with which a ledger re-executes batches. `None` stands for the key-value store.
     #[cfg_attr(not(feature = "ledger"), allow(dead_code))]
     pub(super) service: Option<Arc<dyn RawService>>,
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
     pub(super) offences: watch::Receiver<Offences>,
-    /// The task owns the connections.
+    /// The connections to the replicas. The reference is weak because the background task owns
+    /// them.
     pub(super) peers: Weak<PeerConnections>,
-    /// The base of a restored cluster lies beside this file.
+    /// The path of the cluster file. If the cluster was restored from a snapshot, a ledger looks
+    /// for its initial state, `base.state`, in the same directory.
     #[cfg_attr(not(feature = "ledger"), allow(dead_code))]
     pub(super) cluster_path: Option<Arc<Path>>,
 }
@@ -62,13 +64,15 @@ impl Client {
     }
 
     /// How many wrong answers each replica has given to this client and its clones, by replica ID.
-    /// They were outvoted, so no result was wrong. Replicas without any are not listed.
+    /// The other replicas outvoted these answers, so the client never returned them. Replicas that
+    /// gave no wrong answer are not listed.
     ///
-    /// That assumes that all releases in the cluster execute requests alike. In a split cluster,
-    /// this lists the side that has answered later, which may be the right one.
+    /// This assumes that all Quorate releases in the cluster execute requests in the same way. If
+    /// they don't, the replicas split into groups with different results, and this method lists the
+    /// group that answered later, even if its result was the right one.
     ///
-    /// A request returns as soon as enough replicas agree. So this first waits up to 50 ms for the
-    /// other answers to the last request. The client's other requests pause meanwhile.
+    /// A request returns as soon as enough replicas agree, so this method first waits up to 50 ms
+    /// for the remaining answers to the last request. The client's other requests pause meanwhile.
     ///
     /// A listed replica is faulty, but you cannot prove that to others, because answers are not
     /// signed. An empty map does not show that all replicas are correct. It misses:
@@ -112,10 +116,12 @@ impl Client {
 /// Operations and results as bytes in the service's encoding, and admin commands.
 #[doc(hidden)]
 impl Client {
-    /// Executes operations in order, with none between them. Returns the result of each.
+    /// Executes operations in order, with no operation of another request between them. Returns the
+    /// result of each.
     ///
-    /// The operations form one request with one signature. The cluster may execute it in parts if
-    /// it has no room for all results (CL-7).
+    /// The operations form one request with one signature, but not a transaction. If the cluster
+    /// has no room to store all their results, it may execute only the first ones and refuse the
+    /// rest for now (CL-7).
     pub async fn submit(&self, operations: Vec<Blob>) -> Result<Vec<Done>, Error> {
         let lane = Lane::of(&operations);
         let submission = |deadline, reply| Submission { operations, deadline, reply };
@@ -135,7 +141,8 @@ impl Client {
 
     /// Executes operations like [`Client::submit`], and requests a receipt for each (CL-11).
     ///
-    /// The inner result tells why there are no receipts. The operations were executed anyway.
+    /// If the inner result is an error, the operations were executed, but their receipts could not
+    /// be obtained.
     pub async fn submit_with_receipts(
         &self,
         operations: Vec<Blob>,
@@ -143,7 +150,8 @@ impl Client {
         self.call(|reply| Call::SubmitWithReceipts(operations, reply)).await
     }
 
-    /// Reads the latest data (RD-2). If the replicas do not agree in time, the read is ordered.
+    /// Reads the latest data from a quorum of replicas (RD-2). If the replicas do not agree in
+    /// time, the client falls back to ordering the read like a write.
     ///
     /// The operation must not write.
     pub async fn read(&self, operation: Blob) -> Result<ReadResponse, Error> {
@@ -164,22 +172,23 @@ impl Client {
         self.call(|reply| Call::Read(Query::Past, operation, reply)).await
     }
 
-    /// Asks each replica for its own state. Fails without a quorum.
+    /// Returns each replica's own answer to a read, without requiring the answers to match. Fails
+    /// unless a quorum responds.
     pub async fn read_each(&self, operation: Blob) -> Result<ReplicaResponses, Error> {
         self.call(|reply| Call::ReadEach(Query::Each, operation, reply)).await
     }
 
-    /// Like [`Client::read_each`], but returns as soon as the responses tell the latest revision
-    /// (RD-10).
+    /// Like [`Client::read_each`], but returns as soon as there are enough responses to determine
+    /// the latest revision (RD-10).
     pub async fn check_revision(&self, operation: Blob) -> Result<ReplicaResponses, Error> {
         self.call(|reply| Call::ReadEach(Query::Revision, operation, reply)).await
     }
 
-    /// Executes a command (GV-1). A request holds only one, so wait for each before sending the
-    /// next.
+    /// Executes an administrative command (GV-1). A request can hold only one command, so wait for
+    /// each result before sending the next command.
     pub async fn command(&self, command: &ClusterCommand) -> Result<CommandResult, Error> {
-        /// How long a query for a proposal or the policies waits in all for the client's debt
-        /// (WK-2).
+        /// Queries for a proposal or for the policies are rate-limited (WK-2). We retry a refused
+        /// query for at most this long in total.
         const MAX_WAIT: Duration = Duration::from_secs(10);
         let deadline = tokio::time::Instant::now() + MAX_WAIT;
         loop {
@@ -221,7 +230,7 @@ impl Client {
         }
     }
 
-    /// One page of the clients.
+    /// Reads one page of the list of clients, beginning at the ID `first`.
     pub(crate) async fn clients_from(
         &self,
         first: ClientId,

@@ -22,7 +22,8 @@ pub struct ClientConfig {
     pub cluster: ClusterFile,
     /// Path of the cluster's file.
     pub cluster_path: PathBuf,
-    /// The cluster file in which later epochs are saved.
+    /// Path of the cluster file to which the client saves the proofs of later epochs, so that it
+    /// knows the current members at its next start.
     pub followed_path: PathBuf,
     /// Addresses and keys of the replicas and clients.
     pub directory: Arc<Directory>,
@@ -80,7 +81,8 @@ impl ClientConfig {
         ClientConfig::load_for_service(path, &ServiceDirectories::default())
     }
 
-    /// Like [`ClientConfig::load`], for a service with directories of its own.
+    /// Like [`ClientConfig::load`], for a system service whose keys and writable cluster file may
+    /// be in separate directories.
     pub fn load_for_service(
         path: &Path,
         own: &ServiceDirectories,
@@ -103,8 +105,8 @@ impl ClientConfig {
         })
     }
 
-    /// Loads the file of another client. If it names the same cluster file, that is not read again:
-    /// checking all its keys takes far longer than the rest.
+    /// Loads the file of another client. If that file names the same cluster file, the loaded copy
+    /// is reused, because checking all the keys in a cluster file is by far the slowest step.
     pub fn load_sibling(&self, path: &Path) -> Result<ClientConfig, ConfigError> {
         let raw: RawClient = parse(ConfigKind::Client, path, &read(path)?)?;
         let is_same_cluster = beside(path, &raw.cluster) == self.cluster_path

@@ -1,4 +1,5 @@
-//! Changes keys under a consent policy.
+//! Changes keys that a consent policy protects. Such keys change only through a change request that
+//! enough parties (the organisations that share the cluster) have approved.
 
 use super::{Error, KeyValueClient, ReadMode};
 use quorate_core::wire::Blob;
@@ -11,9 +12,9 @@ use quorate_kv::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Requested {
-    /// Its status, and who has consented.
+    /// The status of the request, and which parties have consented.
     pub request: ChangeRequest,
-    /// What it changes.
+    /// The changes that the request makes to keys.
     pub edits: Vec<Edit>,
 }
 
@@ -25,7 +26,7 @@ pub enum Replaced {
     Nothing,
     /// The key has this value.
     Value(Blob),
-    /// The request is closed, and the history no longer has the value.
+    /// The request is closed, and the earlier value has been compacted out of the history.
     Compacted,
 }
 
@@ -37,15 +38,17 @@ impl Requested {
         Ok(Requested { request: *request, edits: edits.0 })
     }
 
-    /// The revision at which the edits were made. None if they were not.
+    /// The revision at which the edits were applied, or `None` if the request has not been
+    /// executed.
     pub fn executed_at(&self) -> Option<u64> {
         let RequestStatus::Executed(revision) = self.request.status else { return None };
         Some(revision)
     }
 }
 
-/// Change requests. The client acts for its party, and needs the rights to the policy's whole
-/// prefix.
+/// Change requests. Keys under a consent policy change only when enough parties have approved a
+/// request. The client acts on behalf of its party (its organisation), and needs the rights to the
+/// whole key prefix that the policy covers.
 ///
 /// ```no_run
 /// use quorate_client::{Error, KeyValueClient};
@@ -62,17 +65,20 @@ impl Requested {
 /// }
 /// ```
 impl KeyValueClient {
-    /// Requests edits of keys under one consent policy, and consents to them.
+    /// Opens a change request for these edits, and gives it the consent of this client's party. All
+    /// the keys must be under the same consent policy.
     pub async fn request_change(&self, edits: Vec<Edit>) -> Result<Requested, Error> {
         self.decide(ConsentOperation::Propose(edits.into())).await
     }
 
-    /// Consents to a request. The last consent that it needs executes it.
+    /// Gives this party's consent to a change request. If this is the last consent that the request
+    /// needs, its edits are applied at once.
     pub async fn approve(&self, number: u64) -> Result<Requested, Error> {
         self.decide(ConsentOperation::Approve(number)).await
     }
 
-    /// Takes a consent back, or declines to give it. This is final.
+    /// Withdraws this party's consent from a change request, or declines to give it. The party
+    /// cannot approve that request afterwards.
     pub async fn withdraw(&self, number: u64) -> Result<Requested, Error> {
         self.decide(ConsentOperation::Withdraw(number)).await
     }
@@ -83,8 +89,8 @@ impl KeyValueClient {
         Requested::from_outcome(self.read(show, ReadMode::Quorum).await?.1)
     }
 
-    /// Reads all change requests that the store keeps and the client may see, open or closed, the oldest
-    /// first.
+    /// Reads all open and closed change requests that the store still keeps and that the client may
+    /// see, oldest first.
     pub async fn change_requests(&self) -> Result<Vec<ChangeRequest>, Error> {
         let mut all: Vec<ChangeRequest> = Vec::new();
         loop {
@@ -93,8 +99,9 @@ impl KeyValueClient {
             let KvOutcome::Requests(page) = outcome else { return Err(Error::Unreadable) };
             let is_last = page.len() < MAX_LISTED_REQUESTS;
             all.extend(page);
-            // Parties that keep requesting can prevent an empty page for ever. Any request beyond
-            // the store's limit was made after this call began.
+            // If parties keep opening requests, we might never reach the last page. So we stop at
+            // the number of requests that the store keeps: any further request was opened after
+            // this call began.
             if is_last || all.len() >= MAX_KEPT_REQUESTS {
                 return Ok(all);
             }

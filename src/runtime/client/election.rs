@@ -32,7 +32,8 @@ impl KeyValueClient {
 }
 
 impl Election {
-    /// Waits until this client leads. Other clients then see `value`. To resign, release the lock.
+    /// Waits until this client is the leader. Other clients then see `value` as the leader's value.
+    /// To resign, release the returned lock.
     ///
     /// Fails with [`KvRefusal::NoLease`] if the candidate loses its lease or its key while it
     /// waits.
@@ -43,7 +44,8 @@ impl Election {
     /// The key and value of the leader, if there is one. [`Item::created`] is its fencing token.
     pub async fn leader(&self) -> Result<Option<Item>, Error> {
         let Election { client, name } = self;
-        // Other keys may have the same beginning.
+        // The first key under the election's prefix is usually the leader. But unrelated keys may
+        // share that prefix, and if the first key is one of those, we read the whole range.
         for range in [Range { limit: 1, ..queue(name) }, queue(name)] {
             let items = client.range(range, ReadMode::Quorum).await?.found.items;
             let is_empty = items.is_empty();
@@ -77,7 +79,7 @@ pub struct Leaders {
     changes: Watch,
     /// Whether the candidates may have changed since the last read.
     must_read: bool,
-    /// The token that was returned last; 0 for no leader.
+    /// The fencing token of the leader that was returned last, or 0 if there was no leader.
     last: Option<u64>,
 }
 
@@ -86,7 +88,8 @@ quorate_core::debug_as_name!(Leaders);
 impl Leaders {
     /// Waits for the next leader; `None` means that no client leads.
     ///
-    /// Also waits during an outage of the cluster. If this future is dropped, no change is lost.
+    /// This method keeps waiting during an outage of the cluster. It is cancel-safe: if you drop
+    /// the future, no change is lost.
     pub async fn next(&mut self) -> Result<Option<Item>, Error> {
         loop {
             let leader = match self.read_after_change().await {
@@ -103,7 +106,8 @@ impl Leaders {
     async fn read_after_change(&mut self) -> Result<Option<Item>, Error> {
         if !self.must_read {
             match self.changes.next().await {
-                // The history is not needed.
+                // The watch has missed changes. We only need the current leader, so we start a new
+                // watch and read the leader again.
                 Err(Error::Service(KvRefusal::Compacted)) => {
                     self.changes = self.election.observe().await?.changes;
                 }

@@ -8,7 +8,8 @@ use quorate_session::{ReadFailure, SubmitError};
 use quorate_state::{Denial, Refusal};
 use std::fmt;
 
-/// The replicas without a connection, how messages refer to them, and why.
+/// The replicas to which the client has no connection. Display this value to see their names and
+/// why each one is disconnected.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DisconnectedReplicas(pub(super) Vec<(ReplicaId, String, Disconnection)>);
 
@@ -37,7 +38,7 @@ impl fmt::Display for DisconnectedReplicas {
                 DisconnectCause::Dialing | DisconnectCause::Ended | DisconnectCause::Suspended => {
                     write!(out, "{separator}{label}: {why}")?;
                 }
-                // The messages of failed attempts name the replica.
+                // The message of a failed connection attempt already names the replica.
                 _ => write!(out, "{separator}{why}")?,
             }
             let others: Vec<&str> = self.0[index + 1..]
@@ -59,8 +60,9 @@ impl fmt::Display for DisconnectedReplicas {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The service refused the operation. It had no effect, except after
-    /// [`Denial::ResultTooLarge`].
+    /// The service refused the operation, so it had no effect. The exception is
+    /// [`Denial::ResultTooLarge`], where the operation was executed and only its result was
+    /// dropped.
     #[error("the service refused the operation: {0}")]
     Service(KvRefusal),
     /// The operation may have been executed, or may still be. Do not treat this as a failure.
@@ -71,7 +73,8 @@ pub enum Error {
         why_unknown(*declined, missing)
     )]
     Unknown {
-        /// Why `W` or more replicas last refused it; `None` if only the timeout passed.
+        /// The reason with which at least `f + 1` replicas last refused the request, or `None` if
+        /// the request simply timed out.
         #[doc(hidden)]
         declined: Option<Refusal>,
         /// The replicas without a connection.
@@ -113,12 +116,12 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the operation may have been executed, or may still be. If not, it is safe to send it
-    /// again.
+    /// Whether the operation may have been executed, or may still be. If this returns `false`, it
+    /// is safe to send the operation again.
     ///
-    /// Taking a lock and campaigning consist of several operations, and this method describes only
-    /// the one that failed. It is always safe to try them again, but the new attempt may have to wait
-    /// until the lease of the failed one has been revoked or has expired.
+    /// Taking a lock and campaigning in an election each consist of several operations, and this
+    /// method describes only the operation that failed. It is always safe to try again, but the new
+    /// attempt may have to wait until the failed attempt's lease has been revoked or has expired.
     ///
     /// Use this method in the wildcard arm of a `match`, because later releases may add variants.
     pub fn may_have_taken_effect(&self) -> bool {
@@ -135,8 +138,8 @@ impl Error {
         }
     }
 
-    /// Whether too few replicas have served the request in time, or its session expired. Repeat it
-    /// if that is harmless.
+    /// Whether the error is temporary: too few replicas served the request in time, or the client's
+    /// session expired. You can retry the request if executing it twice would be harmless.
     pub fn is_outage(&self) -> bool {
         match self {
             Error::Unknown { declined, .. } => *declined != Some(Refusal::Unlisted),
@@ -146,7 +149,8 @@ impl Error {
         }
     }
 
-    /// Replaces an unknown outcome by a plain failure, because a read has no effect.
+    /// Converts the error of a read that was ordered like a write. A read has no effect, so an
+    /// unknown outcome becomes a plain failure.
     pub(super) fn of_read(self) -> Error {
         match self {
             Error::Unknown { declined: Some(Refusal::Expired), .. } => {

@@ -29,13 +29,14 @@ pub async fn order_probe(client: &Client) -> Result<Seq, Error> {
     }
 }
 
-/// The answers that have contradicted the agreed history since the client connected.
+/// How many answers of each replica have contradicted the accepted result since the client
+/// connected.
 pub fn wrong_answers(client: &Client) -> WrongAnswers {
     client.wrong_answers.lock().clone()
 }
 
-/// How often the client has disconnected each replica for what it sent. The receiver tells of each
-/// change.
+/// How often the client has disconnected each replica for misbehaviour. The receiver is notified
+/// whenever a count changes.
 pub fn offences(client: &Client) -> watch::Receiver<Offences> {
     client.offences.clone()
 }
@@ -50,7 +51,7 @@ pub async fn await_late_answers(client: &Client) {
     }
 }
 
-/// The replicas without a connection, if the connected members are no quorum.
+/// Returns the disconnected replicas if too few members are connected to form a quorum.
 pub async fn missing_quorum(client: &Client) -> Option<DisconnectedReplicas> {
     let (reply, missing) = oneshot::channel();
     client.commands.send(Command::MissingQuorum(reply)).await.ok()?;

@@ -6,8 +6,9 @@ use quorate_kv::{HistoryPage, HistoryQuery, KvOperation, KvOutcome};
 impl KeyValueClient {
     /// Reads one page of a key's history, the latest change first.
     ///
-    /// It needs only the right to read the key, but is ordered like a write. So to follow a key,
-    /// use a [`Watch`](crate::Watch). A cluster of protocol version 3 refuses it.
+    /// The client needs only the right to read the key, but the query goes through consensus like a
+    /// write. To follow a key's changes, use a [`Watch`](crate::Watch) instead of polling. A
+    /// cluster that runs protocol version 3 refuses this query.
     ///
     /// ```no_run
     /// use quorate_client::{Error, HistoryQuery, KeyValueClient};

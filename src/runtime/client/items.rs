@@ -11,14 +11,14 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-/// A part, with its revision.
+/// One page of the range, with the revision at which it was read.
 type Part = Result<(u64, ListResult), Error>;
 
 /// The keys of a range with their values, in order and at one revision. See
 /// [`KeyValueClient::items`].
 ///
-/// It ends with its first error. [`KvRefusal::Compacted`](crate::KvRefusal::Compacted) means that
-/// the revision was deleted meanwhile.
+/// The iteration ends after its first error. [`KvRefusal::Compacted`](crate::KvRefusal::Compacted)
+/// means that the revision being read was deleted by a compaction in the meantime.
 ///
 /// This is also a [`Stream`], for use with crates such as `futures`.
 ///
@@ -54,9 +54,9 @@ impl Items {
         poll_fn(|context| self.poll_item(context)).await
     }
 
-    /// The revision at which the keys are read. To follow their changes,
-    /// [watch](KeyValueClient::watch_after) them after it. 0 until the first item is returned, or
-    /// the end.
+    /// The revision at which the keys are read. To follow later changes, start a
+    /// [watch](KeyValueClient::watch_after) after this revision. The value is 0 until the first
+    /// item, or the end of an empty range, has been returned.
     pub fn revision(&self) -> u64 {
         self.revision
     }

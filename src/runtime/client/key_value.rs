@@ -16,10 +16,11 @@ use quorate_state::KeyRange;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time in which watches usually learn of a change.
+/// How long `compact` waits before it deletes history. Watches usually receive a change within this
+/// time, and a watch fails if changes that it still needs are deleted.
 const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
 
-/// How to read.
+/// How a read is performed. Both modes return the latest data.
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
@@ -31,11 +32,14 @@ const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub enum ReadMode {
-    /// Returns the latest value, as `Q` replicas report it (RD-2). The usual choice. A read at a
-    /// given revision needs only `f + 1` (RD-9).
+    /// Asks the replicas directly, and returns the latest value once a quorum of them (three of
+    /// four) agrees. This is the usual choice. A read at a given revision needs only `f + 1`
+    /// matching answers, where `f` is the number of faulty replicas that the cluster tolerates. The
+    /// specification describes these reads in RD-2 and RD-9.
     #[default]
     Quorum,
-    /// Returns the latest value, by ordering the read like a write (RD-1). Slower.
+    /// Sends the read through consensus like a write, which is slower. The specification describes
+    /// this in RD-1.
     Ordered,
 }
 
@@ -53,7 +57,8 @@ pub enum ReadMode {
 pub struct Written {
     /// The revision of the store after the operation.
     pub revision: u64,
-    /// The sequence number of the operation.
+    /// The sequence number of the batch that contained the operation, which is that batch's
+    /// position in the cluster's total order.
     pub seq: Seq,
 }
 
@@ -147,7 +152,7 @@ pub struct ListResult {
     pub items: Vec<Item>,
     /// The number of keys that were found.
     pub count: u64,
-    /// The next key; `None` if the list is complete.
+    /// The key at which the next page begins, or `None` if the list is complete.
     pub next: Option<Blob>,
 }
 
@@ -157,9 +162,10 @@ pub struct ListResult {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Receipted<T> {
-    /// The result, or the store's refusal. A refusal has a receipt, too.
+    /// The result of the operation, or the reason why the store refused it. A refusal also comes
+    /// with a receipt.
     pub result: Result<T, Error>,
-    /// The receipt, or why there is none. The result holds either way.
+    /// The receipt, or the reason why none could be obtained. `result` is valid in either case.
     pub receipt: Result<Receipt, ReceiptFailure>,
 }
 
@@ -215,7 +221,7 @@ impl KeyValueClient {
         self.put_with_lease(key.as_ref(), value.as_ref(), LeaseId::NONE).await
     }
 
-    /// Writes a value, and attaches the key to a lease; 0 for none.
+    /// Writes a value, and attaches the key to a lease, unless `lease` is `LeaseId::NONE`.
     #[doc(hidden)]
     pub async fn put_with_lease(
         &self,
@@ -238,7 +244,8 @@ impl KeyValueClient {
         }
     }
 
-    /// Writes a value if the key has the expected one. `None` expects that the key does not exist.
+    /// Writes a value if the key currently has the `expected` value. Pass `None` to require that
+    /// the key does not exist.
     pub async fn compare_and_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -277,12 +284,13 @@ impl KeyValueClient {
         Txn { client: self, block: Block::default() }
     }
 
-    /// Watches keys: returns each change from now on.
+    /// Starts a watch that returns each change to these keys from now on.
     pub async fn watch(&self, keys: KeyRange) -> Result<Watch, Error> {
         Ok(self.watch_after(keys, self.revision().await?))
     }
 
-    /// Watches keys: returns each change after a revision, also those of the past.
+    /// Starts a watch that returns each change to these keys after the revision `after`, including
+    /// changes that have already happened.
     ///
     /// ```no_run
     /// use quorate_client::{Error, KeyRange, KeyValueClient};
@@ -304,15 +312,18 @@ impl KeyValueClient {
         Watch::new(self.clone(), keys, after)
     }
 
-    /// Creates a lease, and renews it in the background. It ends this time after the last renewal,
-    /// or up to some seconds later. The time is at least 2 seconds; 10 or more survive the failure
-    /// of a replica.
+    /// Creates a lease, and renews it in the background.
+    ///
+    /// The lease expires `ttl` after its last renewal, or up to a few seconds later. The minimum
+    /// `ttl` is 2 seconds. Use 10 seconds or more if the lease should survive the failure of a
+    /// replica.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
         Lease::grant(self, ttl).await
     }
 
-    /// Waits for a lock, and holds it as long as its lease lives. Clients that use the same name
-    /// exclude each other. `value` tells others who holds it.
+    /// Waits for the lock called `name`, and acquires it. Only one client at a time can hold a lock
+    /// of that name. The lock is held through a new lease with the given `ttl`, and is lost if that
+    /// lease ends. Other clients can read `value` to learn who holds the lock.
     ///
     /// ```no_run
     /// use quorate_client::{Error, KeyValueClient};
@@ -359,7 +370,8 @@ impl KeyValueClient {
 
     /// Deletes the history before a revision. Earlier revisions cannot be read any more.
     ///
-    /// Waits a moment first, so that watches learn of the latest changes.
+    /// This method waits a moment first, because a watch fails if changes are deleted before it has
+    /// received them.
     pub async fn compact(&self, revision: u64) -> Result<Written, Error> {
         tokio::time::sleep(PAUSE_BEFORE_COMPACTION).await;
         self.execute(KvOperation::Compact(revision)).await.map(|(at, _)| at)
@@ -370,14 +382,16 @@ impl KeyValueClient {
         self.revision_by(ReplicaResponses::latest_revision).await
     }
 
-    /// A revision that a correct replica has reached. Unlike the latest one, it needs no ordered
-    /// operation while others write, so it does not count against the client's rate.
+    /// Returns a revision that at least one correct replica has reached, but which may not be the
+    /// latest. Finding the latest revision can take an ordered operation while others are writing.
+    /// This query doesn't need one then, so it does not count against the client's rate limit.
     #[doc(hidden)]
     pub async fn recent_revision(&self) -> Result<u64, Error> {
         self.revision_by(|responses| responses.reached(responses.revisions())).await
     }
 
-    /// Chooses among the revisions that the replicas report, or else orders the query (RD-10).
+    /// Lets `choose` pick one of the revisions that the replicas report. If the responses are
+    /// inconclusive, the query is ordered like a write instead (RD-10).
     async fn revision_by(
         &self,
         choose: fn(&ReplicaResponses) -> Option<u64>,
@@ -415,8 +429,8 @@ impl KeyValueClient {
         Ok(ReadResult { found: read.found.items.into_iter().next(), how: read.how })
     }
 
-    /// Lists keys with a prefix and their values, in order; `limit` 0 for as many as fit into an
-    /// answer.
+    /// Lists the keys that have a prefix, in order and with their values. A `limit` of 0 returns as
+    /// many keys as fit into one answer.
     ///
     /// To read a long list, call this again with `from` set to [`ListResult::next`].
     pub async fn list(
@@ -499,7 +513,9 @@ impl KeyValueClient {
     fn decode_done(&self, Done { seq, result }: &Done) -> Result<(Written, KvOutcome), Error> {
         let (revision, mut outcome) = decode(result)?;
         if let KvOutcome::History(page) = &mut outcome {
-            // The store's own flag depends on the restored data, whose author could clear it (HI-5).
+            // The store derives this flag from its data, and whoever prepared a restore could have
+            // forged that data to hide the restore. So we also consult the genesis, which the
+            // cluster ID covers (HI-5).
             page.is_cluster_restored |= current_epoch(&self.client).genesis().origin.is_some();
         }
         Ok((Written { revision, seq: *seq }, outcome))
@@ -513,10 +529,11 @@ impl KeyValueClient {
     async fn read_past(&self, operation: Blob) -> Result<ReadResponse, Error> {
         let answer = self.client.read_past(operation.clone()).await?;
         match KvResult::from_bytes(&answer.result) {
-            // A compaction is permanent, so one correct witness is enough for it, too.
+            // At least one of the `f + 1` answers is from a correct replica. That is also enough to
+            // believe that the revision was compacted, because a compaction is permanent.
             Ok(KvResult::Refused(KvRefusal::Compacted) | KvResult::Done { .. }) => Ok(answer),
-            // A lagging replica may not know the revision or a new right yet, and a faulty one may
-            // join it. Only a quorum can tell.
+            // Any other refusal may come from a lagging replica that doesn't know the revision or a
+            // new right yet, together with faulty replicas. So we ask a quorum.
             Ok(KvResult::Refused(_)) | Err(_) => self.client.read(operation).await,
         }
     }
@@ -581,7 +598,7 @@ impl Txn<'_> {
         self
     }
 
-    /// Adds an action that is executed otherwise.
+    /// Adds an action that is executed if any comparison fails.
     pub fn otherwise(mut self, action: Action) -> Self {
         self.block.otherwise.0.push(action);
         self

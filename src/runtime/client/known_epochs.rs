@@ -1,4 +1,5 @@
-//! The epochs with which a long-running process verifies the files of others (EP-9).
+//! Keeps a long-running process up to date with the cluster's epochs (its successive memberships),
+//! so that it can verify files that others give it (EP-9).
 //!
 //! Replicas that have left may have kept their voting keys. A verifier refuses their forgeries only
 //! if it knows where their epoch ended, so the cluster file that the process read at its start is
@@ -16,25 +17,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Pause between two questions for the current epoch.
+/// Pause between two queries for the current epoch.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Makes the client learn each epoch soon after it begins. Never returns.
 ///
-/// An idle client hears of no change. If it asked only when it needs to know, the quorum of an
-/// ended epoch could by then have taken the place of the cluster.
+/// An idle client is not told when the membership changes. If it only asked when it needed to know,
+/// a quorum of former members could by then be impersonating the cluster.
 pub async fn follow_epochs(client: Client) {
     loop {
         tokio::time::sleep(FOLLOW_INTERVAL).await;
-        // The responses name the current epoch. This kind of read is never ordered, and the next
-        // round repeats one that has failed.
+        // The responses name the current epoch. This kind of read never goes through consensus. We
+        // ignore a failure, because the next iteration tries again.
         let _ = client.read_each(empty_page()).await;
     }
 }
 
 /// Makes the client learn the current epoch now.
 pub async fn learn_current_epoch(client: &Client) -> Result<(), Error> {
-    // Only replicas of the client's latest epoch can complete a read.
+    // A read only completes with answers from the client's latest epoch, so the client has to learn
+    // of any newer epoch before the read can succeed.
     client.read(empty_page()).await.map(drop)
 }
 
@@ -50,7 +52,8 @@ pub struct KnownEpochs {
 }
 
 impl KnownEpochs {
-    /// Asks no replica; see [`learn_current_epoch`].
+    /// Returns the epochs that the client already knows, without asking any replica. To bring them
+    /// up to date, call [`learn_current_epoch`] first.
     pub async fn of(client: &Client) -> Result<KnownEpochs, Error> {
         let (reply, proofs) = oneshot::channel();
         client.commands.send(Command::EpochProofs(reply)).await.map_err(|_| Error::Closed)?;
@@ -59,8 +62,8 @@ impl KnownEpochs {
         Ok(KnownEpochs { genesis, proofs })
     }
 
-    /// What a current cluster file would prove. It checks signatures, so call it where a thread may
-    /// block.
+    /// Returns the genesis together with the known epochs, as loading an up-to-date cluster file
+    /// would. This verifies signatures, so call it on a thread that may block.
     pub fn into_genesis(self) -> Arc<VerifiedGenesis> {
         self.genesis
             .with_epoch_proofs(self.proofs, Ed25519)

@@ -15,16 +15,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Maximum length of a queue that a waiter reads whole. Such a read causes no debt (WK-2).
+/// A client that waits for a lock reads the whole queue of waiters if it has at most this many
+/// keys. Such a small read is too cheap to count against the client's rate limit (WK-2).
 const SHORT_QUEUE: u32 = 32;
 
-/// Pause before a repetition, after too few replicas have answered.
+/// Pause before a retry, after too few replicas have answered.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A lease. It is renewed until it is dropped or revoked. See [`KeyValueClient::grant`].
 ///
-/// Keys that are [attached](Lease::put) to the lease are deleted when it ends. When it is dropped,
-/// it is revoked in the background; if that fails, it ends by itself.
+/// Keys that are [attached](Lease::put) to the lease are deleted when it ends. Dropping this value
+/// revokes the lease in the background. If that fails, the lease expires on its own.
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
@@ -44,8 +45,8 @@ pub struct Lease {
 
 quorate_core::debug_as_name!(Lease);
 
-/// Maximum time until this process notices that the machine has slept. Timers stand still
-/// meanwhile.
+/// Maximum time to sleep before looking at the clock again. Timers stand still while the machine is
+/// suspended, so with a long timer we would notice too late that a lease has expired.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 /// The time since the machine was started. It also runs while the machine sleeps.
@@ -55,7 +56,7 @@ fn uptime() -> Instant {
     Instant(seconds.0).plus(Span(u64::try_from(now.tv_nsec / 1_000).unwrap_or_default()))
 }
 
-/// How long to sleep before the next check whether a time has come.
+/// How long to sleep before checking again whether `time` has been reached.
 fn pause_before(time: Instant) -> Duration {
     Duration::from(time.since(uptime())).min(MAX_SLEEP)
 }
@@ -78,11 +79,12 @@ impl Lease {
         self.id
     }
 
-    /// Whether the cluster cannot have ended the lease yet. A late answer to a renewal may make
-    /// this true again.
+    /// Whether the lease is certain not to have expired yet. After returning `false`, this may
+    /// return `true` again if a late answer confirms a renewal.
     ///
-    /// Check this before you act on what the lease protects. A process that is stopped right after
-    /// the check does not notice it: only a [fencing token](Lock::token) protects against that.
+    /// Check this before you act on whatever the lease protects. The lease can still expire if your
+    /// process is paused right after the check. Only a [fencing token](Lock::token) protects
+    /// against that.
     pub fn is_held(&self) -> bool {
         self.time.borrow().is_held(uptime())
     }
@@ -93,7 +95,8 @@ impl Lease {
         while self.is_held() {
             let pause = pause_before(time.borrow().held_until());
             if let Ok(Err(_)) = tokio::time::timeout(pause, time.changed()).await {
-                // The renewal has ended with the client's runtime.
+                // The renewal task has ended, for example with the client's runtime. `changed` now
+                // returns at once, so we sleep to avoid a busy loop.
                 tokio::time::sleep(pause).await;
             }
         }
@@ -104,7 +107,7 @@ impl Lease {
         self.client.put_with_lease(key.as_ref(), value.as_ref(), self.id).await.map(|_| ())
     }
 
-    /// A write that attaches a key to the lease, for a transaction.
+    /// Builds a write that attaches a key to the lease, for use in a transaction.
     pub fn attached(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put {
         let key = key.as_ref().into();
         let value = Some(value.as_ref().into());
@@ -123,7 +126,8 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         self.task.abort();
-        // Otherwise, others would wait for a lock that nobody wants any more.
+        // We revoke the lease, because other clients would otherwise have to wait for it to expire
+        // before they could take its lock.
         if !self.is_revoked
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -184,7 +188,8 @@ pub struct Lock {
 quorate_core::debug_as_name!(Lock);
 
 impl KeyValueClient {
-    /// Repeats an operation until a quorum answers. The repetition must be harmless.
+    /// Retries an operation until a quorum answers. It must be harmless to execute the operation
+    /// more than once.
     async fn execute_persistently(
         &self,
         operation: &KvOperation,
@@ -197,7 +202,8 @@ impl KeyValueClient {
         }
     }
 
-    /// Puts the key of a lease into the queue under a name.
+    /// Joins the queue of waiters for the lock `name`, by writing a key that is attached to
+    /// `lease`.
     #[doc(hidden)]
     pub async fn enter_queue(
         &self,
@@ -211,7 +217,8 @@ impl KeyValueClient {
         Ok(QueueEntry { key: key_in_queue(name, lease), revision: at.revision, is_new })
     }
 
-    /// Tells where a key stands among those under its name: the one that was created first leads.
+    /// Finds an entry's place in the queue for the lock `name`. The key that was created first
+    /// holds the lock.
     #[doc(hidden)]
     pub async fn place_in_queue(&self, name: &[u8], entry: &QueueEntry) -> Result<Place, Error> {
         loop {
@@ -231,8 +238,9 @@ impl KeyValueClient {
             head.items.sort_by_key(|item| item.created);
             return Ok(Place::of(name, &entry.key, &head.items, revision));
         }
-        // A long queue changes too often for quorum reads, and each ordered read of it adds to the
-        // client's debt (WK-2). A read at a revision is never ordered (RD-9).
+        // A long queue changes so often that the replicas' latest answers rarely match. The read
+        // would then fall back to consensus, which counts against the client's rate limit (WK-2).
+        // So we read at a fixed revision, which never needs consensus (RD-9).
         let read = |range| {
             self.range(Range { revision, content: Content::Keys, ..range }, ReadMode::Quorum)
         };
@@ -248,14 +256,15 @@ impl KeyValueClient {
     /// Waits until a key changes after a revision, or is deleted. May return earlier.
     async fn await_change(&self, key: &[u8], revision: u64) -> Result<(), Error> {
         match self.watch_after(KeyRange::single(key), revision).next().await {
-            // Without the history, only the queue itself tells.
+            // If the history was compacted, we can't tell whether the key has changed. We return
+            // anyway, so that the caller reads the queue again.
             Ok(_) | Err(Error::Service(KvRefusal::Compacted)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// Creates a key for a lease under a name, and waits until it leads. Returns the key, and the
-    /// revision at which it was created.
+    /// Joins the queue for the lock `name` with a key attached to `lease`, and waits until that key
+    /// is first. Returns the key, and the revision at which it was created.
     async fn lead(
         &self,
         name: &[u8],
@@ -273,12 +282,12 @@ impl KeyValueClient {
     }
 }
 
-/// A key in a queue, as one call has written it.
+/// A waiter's key in the queue for a lock, as written by `KeyValueClient::enter_queue`.
 #[derive(Clone, Debug)]
 pub struct QueueEntry {
     /// The key.
     pub key: Vec<u8>,
-    /// The revision of that write.
+    /// The revision of the store after the key was written.
     pub revision: u64,
     /// Whether the key did not exist before.
     pub is_new: bool,
@@ -293,7 +302,8 @@ impl Lock {
             acquired = client.lead(name, lease.id, value) => Some(acquired?),
             () = lease.lost() => None,
         };
-        // The process may have been paused since the queue was read.
+        // The process may have been paused since the queue was read, and the lease may have expired
+        // meanwhile, so we check it again.
         let Some((key, token)) = acquired.filter(|_| lease.is_held()) else {
             return Err(Error::Service(KvRefusal::NoLease { lease: lease.id }));
         };
@@ -312,7 +322,8 @@ impl Lock {
     /// key.
     pub async fn lost(&self) {
         let removed = async {
-            // Without an answer, the lease alone decides.
+            // If the cluster does not answer, we keep retrying. The other branch below still
+            // notices when the lease may have expired.
             while self.await_removal().await.is_err() {
                 tokio::time::sleep(MAX_SLEEP).await;
             }
@@ -339,8 +350,8 @@ impl Lock {
         &self.lease
     }
 
-    /// The key that represents this holder. Write it only with [`Lease::put`]: it counts as long as
-    /// it belongs to the lease.
+    /// The key that represents this holder of the lock. To change its value, use only
+    /// [`Lease::put`], because the lock is lost if the key is no longer attached to the lease.
     pub fn key(&self) -> &[u8] {
         &self.key
     }

@@ -28,19 +28,21 @@
 //! | learn which replicas have lied | [`Client::wrong_answers`] |
 //! | call another service than the key-value store | [`TypedClient`] |
 //!
-//! Keys and values are bytes: pass a `&str`, a `String`, a `&[u8]` or a `Vec<u8>`. An optional one is
-//! an `Option<&[u8]>`, so that `None` needs no type.
+//! Keys and values are bytes: pass a `&str`, a `String`, a `&[u8]` or a `Vec<u8>`. Optional keys
+//! and values have the type `Option<&[u8]>`, so you can pass `None` without a type annotation.
 //!
-//! Any number of requests may be in progress on a client. Dropping a future ends the wait,
-//! not the request: the operation may still be executed.
+//! Any number of requests may be in progress on a client. Dropping a request's future only stops
+//! waiting for the result. It does not cancel the request, so the operation may still be executed.
 //!
-//! Any number of processes may use one configuration at the same time. A client writes only
-//! `cluster.toml`, when the replicas change, and also works if that file is read-only.
+//! Any number of processes may use one configuration at the same time. The only file that a client
+//! writes is `cluster.toml`, which it updates when the cluster's membership changes. The client
+//! also works if that file is read-only.
 //!
 //! # Features
 //!
-//! `ledger` adds `Ledger` and `ClientBuilder::service`. A ledger executes each batch again, so this
-//! compiles the store and a WebAssembly interpreter. Calls of programs and receipts do not need it.
+//! The feature `ledger` adds `Ledger` and `ClientBuilder::service`. A ledger verifies each batch of
+//! operations by executing it again, so the feature also compiles the store and a WebAssembly
+//! interpreter. You don't need it to call programs or to work with receipts.
 //!
 //! # Stability
 //!
@@ -52,17 +54,21 @@
 //!
 //! # Unknown outcomes
 //!
-//! Before you repeat a write that has failed, ask [`Error::may_have_taken_effect`]. The usual case
+//! Before you retry a write that has failed, check [`Error::may_have_taken_effect`]. The usual case
 //! is [`Error::Unknown`], which means that the operation may have been executed, or may still be.
-//! No later answer comes. To find out, send an *ordered* read on the same client ([`ReadMode::Ordered`],
-//! [`TypedClient::query_ordered`]): if the operation was not executed before that read, it never
-//! will be. No earlier request of this client may still be in progress, because a client never
-//! acknowledges past one. A quorum read does not settle it: the operation may be executed
-//! afterwards.
+//! The client will not report the outcome later.
 //!
-//! Nothing that another process sends settles it either. If a process exits with an operation in
-//! progress, a faulty replica can have that operation executed much later. Where that matters,
-//! write with a [`Txn`] that compares the key's revision, or replace the client's keys.
+//! To find out what happened, send an *ordered* read on the same client ([`ReadMode::Ordered`],
+//! [`TypedClient::query_ordered`]): if the operation was not executed before that read, it never
+//! will be. This works because the read tells the cluster which earlier requests the client has
+//! finished with. That list ends at the oldest request that is still in progress, so wait for all
+//! earlier requests first. An ordinary quorum read does not settle the outcome, because the
+//! operation may still be executed after it.
+//!
+//! A request from another process cannot settle the outcome either. If a process exits with an
+//! operation in progress, a faulty replica can have that operation executed much later. Where that
+//! matters, write with a [`Txn`] that compares the key's revision, or replace the client's private
+//! keys.
 
 #![warn(missing_docs, unreachable_pub)]
 

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 
 /// What a client has observed of each replica.
 ///
-/// Each member has all its series from the start, because Prometheus sees no increase in a counter
-/// that appears with 1.
+/// Every member's counters are exported from the start, even while they are 0, because Prometheus
+/// sees no increase in a counter that first appears with the value 1.
 pub struct ReplicaMetrics {
     epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     wrong_answers: Arc<Mutex<WrongAnswers>>,

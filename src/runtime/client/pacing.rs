@@ -1,41 +1,49 @@
-//! When the next bundle is sent.
+//! Decides when to send the next bundle, which is one request with the operations of several
+//! callers.
 //!
-//! A round of votes costs the cluster as much CPU time as some dozen operations. So operations wait
-//! for two things:
+//! A round of consensus costs the cluster as much CPU time as a few dozen operations, so it pays to
+//! delay operations briefly and send them together. Operations wait for two things:
 //!
-//! - *The bundles in progress.* While these wait for the network, a further one delays nobody, so
-//!   bundles follow each other closely. While they wait for CPU time, fewer and larger ones are
-//!   faster. As in TCP Vegas, the latency above its minimum tells the difference.
-//! - *The callers of the bundle that has just ended.* Under load they return one after another, and
-//!   the first would otherwise get a round of its own.
+//! - *The bundles in progress.* If those are only waiting for the network, another bundle delays
+//!   nobody, so we send bundles in quick succession. If they are waiting for CPU time, fewer and
+//!   larger bundles are faster. As in TCP Vegas, we tell the two cases apart by how far the latency
+//!   exceeds its minimum.
+//! - *The callers of the bundle that has just ended.* Under load, these callers submit their next
+//!   operations one after another. If we didn't wait for them, the first would get a round of
+//!   consensus to itself.
 //!
-//! A caller alone never waits.
+//! A client with only one caller never delays its operations.
 
 use quorate_core::types::{Instant, Span};
 
 /// Maximum bundles in progress. Further operations wait until one of them ends.
 pub(super) const MAX_BUNDLES: usize = 32;
 
-/// With this many in progress, the cluster is overloaded, or its primary holds them back. Backups
-/// time only what was sent, so the remaining places must last for a whole deadline (VC-2).
+/// With this many bundles in progress, either the cluster is overloaded or its primary is holding
+/// them back. Backups can only notice the delay of requests that were sent to them. So from here on
+/// we send only one bundle per `OVERDUE_SPACING`, which makes the remaining slots last until the
+/// backups' deadline for the primary has passed (VC-2).
 pub(super) const USUAL_BUNDLES: usize = 16;
 const OVERDUE_SPACING: Span = Span::milliseconds(300);
 
 /// Time between two overlapping bundles if nothing queues up in the cluster.
 const MIN_SPACING: Span = Span::milliseconds(8);
 
-/// The same in a cluster whose bundles take at least [`DISTANT_LATENCY`]. Its replicas mostly wait
-/// for the network, so further rounds of votes cost little, and each caller waits half a spacing.
+/// Replaces `MIN_SPACING` in a cluster whose bundles take at least [`DISTANT_LATENCY`]. Such
+/// replicas mostly wait for the network, so extra rounds of consensus cost little, whereas spacing
+/// delays each caller by half the interval on average.
 const MIN_DISTANT_SPACING: Span = Span::milliseconds(4);
 const DISTANT_LATENCY: Span = Span::milliseconds(25);
 
 /// Maximum time between two overlapping bundles.
 const MAX_SPACING: Span = Span::milliseconds(25);
 
-/// Maximum wait for returning callers. It is also at most as long as their last bundle took.
+/// Maximum time to wait for the callers of a finished bundle to submit their next operations. The
+/// wait is also never longer than that bundle took.
 const MAX_GATHERING: Span = Span::milliseconds(5);
 
-/// The wait for returning callers ends if none arrives for this long.
+/// We stop waiting for the callers of a finished bundle if none of them submits anything for this
+/// long.
 const MAX_SILENCE: Span = Span::milliseconds(1);
 
 /// The recent history of a client's bundles.
@@ -44,12 +52,12 @@ pub(super) struct Pacing {
     /// The shortest time that a bundle has taken. Unlike an average, it does not grow with the
     /// load.
     min_latency: Option<Span>,
-    /// How much longer than that the last bundle took.
+    /// How much longer than `min_latency` the last bundle took.
     queueing: Span,
     last_sent: Instant,
     /// When the last caller arrived, or the last bundle ended.
     last_event: Instant,
-    /// Callers of ended bundles that have not returned.
+    /// How many callers of finished bundles have not submitted another operation yet.
     absent_callers: usize,
     gather_until: Instant,
 }

@@ -1,11 +1,12 @@
-//! Calls the program of a prefix.
+//! Calls programs: WebAssembly modules that are installed on a key prefix and control its keys.
 
 use super::{Error, KeyValueClient, Receipted, Written};
 use quorate_core::types::{Digest, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOperation, KvOutcome};
 
-/// The program to call. A prefix converts into this, and stands for whatever code is installed there.
+/// The program to call. You can pass a key prefix wherever a `Callee` is expected, which calls
+/// whatever code is installed on that prefix at the time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Callee {
     prefix: Blob,
@@ -13,8 +14,9 @@ pub struct Callee {
 }
 
 impl Callee {
-    /// Only the module with this SHA-256 may run the call. So a call that is delayed beyond an upgrade
-    /// is refused, and does not get a new meaning.
+    /// Calls the program on `prefix` only if its module has the SHA-256 hash `code`. If the program
+    /// is upgraded before the call is executed, the call is refused instead of being run by code
+    /// that you didn't expect.
     pub fn with_code(prefix: impl AsRef<[u8]>, code: Digest) -> Callee {
         Callee { code: Some(code), ..prefix.into() }
     }
@@ -30,7 +32,7 @@ impl<Prefix: AsRef<[u8]>> From<Prefix> for Callee {
     }
 }
 
-/// A call that its program has accepted.
+/// The result of a call that the program has accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Called {
@@ -40,7 +42,7 @@ pub struct Called {
     pub code: Digest,
     /// When the call was executed. All its changes have this revision.
     pub at: Written,
-    /// The agreed time, as the program saw it.
+    /// The time on which the replicas agreed for this call, as the program saw it.
     pub time: Timestamp,
 }
 
@@ -55,7 +57,9 @@ impl Called {
     }
 }
 
-/// Programs. The client acts for its party, and needs the rights to read and write the whole prefix.
+/// Programs, which are WebAssembly modules that control the keys under a prefix. The client calls a
+/// program on behalf of its party (its organisation), and needs the rights to read and write the
+/// whole prefix.
 ///
 /// ```no_run
 /// use quorate_client::{Error, KeyValueClient, KvRefusal, ProgramError};
@@ -72,7 +76,8 @@ impl Called {
 /// }
 /// ```
 impl KeyValueClient {
-    /// Runs the program of a prefix. If it refuses or fails, nothing is changed.
+    /// Runs the program that is installed on a prefix. If the program refuses the call or fails,
+    /// nothing is changed.
     pub async fn call(
         &self,
         program: impl Into<Callee>,
@@ -81,8 +86,8 @@ impl KeyValueClient {
         Called::from_outcome(self.execute(program.into().call(input.as_ref())).await?)
     }
 
-    /// Like [`KeyValueClient::call`], with a receipt that proves the party, the input, the output
-    /// and the code. A refusal has one, too.
+    /// Like [`KeyValueClient::call`], with a receipt that proves the calling party, the input, the
+    /// output and the code. A refused call also gets a receipt.
     pub async fn call_with_receipt(
         &self,
         program: impl Into<Callee>,

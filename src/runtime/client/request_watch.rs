@@ -6,8 +6,9 @@ use quorate_kv::{ChangeRequest, KvRefusal, PolicyError};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Requests are no keys, so no stream carries them. They also begin to wait without any write to
-/// them, when a consent lapses. So the watch reads the list again after this time.
+/// The watch polls the list of change requests at this interval. It cannot use a key watch, because
+/// change requests are not keys. A request can also start waiting for a party without being written
+/// to, when the party's earlier consent lapses.
 const READ_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The change requests that wait for the consent of a client's party.
@@ -25,7 +26,7 @@ const READ_INTERVAL: Duration = Duration::from_millis(500);
 pub struct RequestWatch {
     client: KeyValueClient,
     party: Name,
-    /// The numbers of the waiting requests that the caller knows.
+    /// The numbers of the waiting requests that were already reported to the caller, or skipped.
     known: BTreeSet<u64>,
 }
 
@@ -40,7 +41,7 @@ impl KeyValueClient {
         Ok(RequestWatch { client: self.clone(), party, known: BTreeSet::new() })
     }
 
-    /// The party for which this client acts, if it has one.
+    /// The party (the organisation) on whose behalf this client acts, if it belongs to one.
     pub async fn party(&self) -> Result<Option<Name>, Error> {
         let own = self.client().own_record().await?;
         Ok(own.and_then(|record| record.owner.party().cloned()))
@@ -48,13 +49,15 @@ impl KeyValueClient {
 }
 
 impl RequestWatch {
-    /// Leaves out the requests with these numbers, for as long as they wait.
+    /// Skips the requests with these numbers, for example because you have already handled them. A
+    /// skipped request is reported if it stops waiting for your party and later waits again.
     pub fn skipping(self, numbers: impl IntoIterator<Item = u64>) -> RequestWatch {
         RequestWatch { known: numbers.into_iter().collect(), ..self }
     }
 
-    /// Waits for further requests, also through an outage, and returns at least one. A request comes
-    /// again if the party's consent to it lapses.
+    /// Waits until further requests need the party's consent, and returns at least one. This method
+    /// keeps waiting during an outage. A request is returned again if the party's consent to it
+    /// lapses, for example because the client that gave it was revoked.
     pub async fn next(&mut self) -> Result<Vec<ChangeRequest>, Error> {
         loop {
             match self.client.change_requests().await {

@@ -1,4 +1,4 @@
-//! Connects the watches of callers with those of the session.
+//! Connects each caller's `Watch` with the corresponding watch in the session.
 
 use super::callers::ReplyTo;
 use super::error::Error;
@@ -19,11 +19,11 @@ pub(super) struct Subscription {
 struct Open {
     subscription: Weak<Subscription>,
     id: WatchId,
-    /// The caller, if it waits.
+    /// Where to send the watch's next progress, if the caller is currently waiting for it.
     reply: Option<ReplyTo<WatchProgress>>,
 }
 
-/// The watches of the session, which limits their number.
+/// The watches that are open in the session. The session limits how many there can be.
 #[derive(Default)]
 pub(super) struct Subscriptions(Vec<Open>);
 

@@ -37,7 +37,7 @@ pub type Responses<T> = BTreeMap<ReplicaId, Result<T, NoResponse>>;
 pub struct NoResponse {
     /// The reason, for people.
     pub why: String,
-    /// Only the system's error, if the replica could not be reached.
+    /// The operating system's error by itself, if the replica could not be reached.
     pub cause: Option<String>,
     /// Whether the client or the replica refused the connection, because the other side is not
     /// in its genesis. Retrying does not help then.
@@ -90,7 +90,8 @@ fn without_times<T>(responses: Responses<Timed<T>>) -> Responses<T> {
 
 /// Whether the cluster refuses this client: its genesis or its key does not belong to the cluster.
 ///
-/// This is so if a quorum refuses, or if no replica responds and `W` refuse, of which one is correct.
+/// That is the case if a quorum refuses. If no replica responds at all, `f + 1` refusals are
+/// enough, because at least one of them comes from a correct replica.
 pub fn is_refused<T>(responses: &Responses<T>, committee: Committee) -> bool {
     let refusals = responses
         .values()
@@ -128,8 +129,8 @@ impl Survey {
     /// Creates a survey with a timeout for each response. Fails if the TLS key is invalid.
     pub fn new(builder: ClientBuilder, timeout: Duration) -> Result<Survey, BadEndpoint> {
         let epoch = Mutex::new(builder.directory.genesis().latest_epoch());
-        // A connection that no host accepts must fail before the timeout, or it would look like a
-        // hung replica.
+        // An attempt to connect to an unreachable host must fail before the survey's own timeout.
+        // Otherwise we would report the replica as hung instead of unreachable.
         let mut limits = ConnectionLimits::default();
         limits.handshake_timeout = limits.handshake_timeout.min(timeout / 4 * 3);
         let endpoint = Endpoint::new(builder.directory, builder.keys.identity, limits)?;
@@ -155,7 +156,8 @@ impl Survey {
                 self.ask(ClientQuery::Status, self.timeout).await;
             let epoch_proofs =
                 answers.values().flatten().filter_map(|timed| timed.response.epoch_proofs());
-            // Only the members of the latest known epoch can prove a later one.
+            // Only the members of the latest epoch that we know can prove a later epoch, so we skip
+            // the proofs of known epochs and verify the rest from there.
             let known = Verifier::for_epoch(self.epoch(), Ed25519);
             let count = usize::try_from(known.epoch().number().0).unwrap_or(usize::MAX);
             let proved =
@@ -199,7 +201,8 @@ impl Survey {
         QueryConnection::open(&self.endpoint, replica, limit).await.map(TraceReader)
     }
 
-    /// Asks all replicas. Leaves out those that take `wait_after_quorum` longer than a quorum.
+    /// Asks all replicas. Once a quorum has responded, the others have `wait_after_quorum` to do
+    /// so, and are left out of the result if they take longer.
     async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         inquiry: ClientQuery,

@@ -34,8 +34,8 @@ pub enum CallError {
     /// effect.
     #[error(transparent)]
     Service(#[from] ServiceError),
-    /// The result exceeds `result_bytes`. An operation may have taken effect, so do not just retry
-    /// it.
+    /// The result is larger than the cluster's parameter `result_bytes` allows. An operation may
+    /// have taken effect anyway, so do not simply retry it.
     #[error(
         "the result has {bytes} bytes, but the limit is {limit}; an operation may have taken effect: \
          return less, or raise 'result_bytes'"
@@ -82,12 +82,14 @@ impl<S: Service> TypedClient<S> {
         decode(&self.client.submit_one(encode_operation::<S>(operation)?).await?.result)
     }
 
-    /// Queries the latest data (RD-2).
+    /// Queries the latest data, and returns the response on which a quorum of replicas agrees. The
+    /// specification describes this in RD-2.
     pub async fn query(&self, query: &S::Query) -> Result<S::Response, CallError> {
         decode(&self.client.read(encode_query::<S>(query)?).await?.result)
     }
 
-    /// Queries the latest data, ordered like an operation (RD-1).
+    /// Queries the latest data by sending the query through consensus like an operation, which is
+    /// slower. The specification describes this in RD-1.
     pub async fn query_ordered(&self, query: &S::Query) -> Result<S::Response, CallError> {
         decode(&self.client.read_ordered(encode_query::<S>(query)?).await?.result)
     }

@@ -42,10 +42,10 @@ pub struct ReceiptVerifier(TrustedCluster<Ed25519>);
 quorate_core::debug_as_name!(ReceiptVerifier);
 
 impl ReceiptVerifier {
-    /// Loads a `cluster.toml`, and requires that it describes this cluster.
+    /// Loads a `cluster.toml`, and checks that it describes the cluster with the ID `cluster`.
     ///
-    /// The id decides whose signatures count, so get it from the parties, and not from a receipt's
-    /// sender.
+    /// The ID determines whose signatures are trusted. Get it from the organisations that run the
+    /// cluster, and never from the sender of a receipt.
     pub fn from_file(
         path: impl AsRef<Path>,
         cluster: ClusterId,
@@ -63,11 +63,12 @@ impl ReceiptVerifier {
         ReceiptVerifier(TrustedCluster { verifier, kept_by_restore: None })
     }
 
-    /// Loads the `cluster.toml` of the cluster that was restored from this one, in order to refuse
-    /// the operations that the restore has undone.
+    /// Tells the verifier that this cluster was later restored from a snapshot. Pass the
+    /// `cluster.toml` of the restored cluster. The verifier will then refuse receipts for
+    /// operations that the restore has undone.
     ///
-    /// The old cluster does not sign its restore, so anyone can write such a file. Get it from the
-    /// parties, and not from a receipt's sender.
+    /// The old cluster does not sign its restore, so anyone can write such a file. Get the file
+    /// from the organisations that run the cluster, and never from the sender of a receipt.
     pub fn restored_as(mut self, path: impl AsRef<Path>) -> Result<ReceiptVerifier, ConfigError> {
         let path = path.as_ref();
         let old = self.0.verifier.epoch().cluster();

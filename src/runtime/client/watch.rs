@@ -1,4 +1,5 @@
-//! Watches: the changes of keys, from the matching streams of enough replicas (RD-8).
+//! Watches. Each replica streams the changes of the watched keys, and the client accepts a change
+//! once `f + 1` streams agree on it (RD-8).
 
 use super::KeyValueClient;
 use super::error::Error;
@@ -15,7 +16,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// Pause before a watch subscribes again after refusals that did not end it.
+/// If replicas refuse a watch, but the ordered query shows that it may continue, the watch pauses
+/// for this long before it subscribes again.
 const PAUSE_AFTER_REFUSALS: Duration = Duration::from_millis(200);
 
 /// The next events, and the position after them.
@@ -30,9 +32,9 @@ type OpenRequest = Pin<Box<dyn Future<Output = Result<Fetched, Error>> + Send>>;
 
 /// The changes of a range of keys, in order and without gaps. See [`KeyValueClient::watch`].
 ///
-/// During an outage of the cluster, the watch waits. It ends with its first error.
-/// [`KvRefusal::Compacted`] means that the history that it needs was deleted:
-/// read the keys again, and start another watch.
+/// During an outage of the cluster, the watch keeps waiting. It ends after its first error.
+/// [`KvRefusal::Compacted`] means that changes which the watch had not received yet were deleted
+/// from the history. In that case, read the keys again and start a new watch.
 ///
 /// A watch is also a [`Stream`], for use with crates such as `futures`.
 ///
@@ -75,9 +77,9 @@ impl Watch {
         }
     }
 
-    /// Makes the watch learn of each revision immediately, even if other keys have changed. It then
-    /// survives a compaction at the latest revision, but costs as many messages as a watch of all
-    /// keys.
+    /// Makes the watch advance to each new revision immediately, even if only unwatched keys have
+    /// changed. The watch then survives a compaction at the latest revision, but it costs as many
+    /// messages as a watch of all keys.
     pub fn following_revisions(self) -> Watch {
         let topic = Topic { reports_revisions: true, ..self.topic };
         Watch { topic, subscription: None, open: None, ..self }
@@ -105,7 +107,8 @@ impl Watch {
     }
 
     /// Waits for the next changes. Returns all changes of one or more revisions, in order, and the
-    /// last revision that they cover. There may be none: then the watch has only learned that.
+    /// last revision that they cover. The list is empty if the watch has advanced to a later
+    /// revision without any watched key changing.
     #[doc(hidden)]
     pub async fn next_revisions(&mut self) -> Result<(Vec<Event>, u64), Error> {
         self.next_revisions_in_steps(|| {}).await
@@ -133,7 +136,7 @@ impl Watch {
         }
     }
 
-    /// All changes up to this revision were returned.
+    /// The revision up to which this watch has returned all changes.
     pub fn revision(&self) -> u64 {
         let through = self.position.through;
         self.events.front().map_or(through, |event| event.revision - 1).min(through)
@@ -142,7 +145,8 @@ impl Watch {
     /// Waits for the next events, or for a later revision without any.
     fn poll_fetch(&mut self, context: &mut Context) -> Poll<Result<(), Error>> {
         if self.open.is_none() && self.subscription.is_none() {
-            // For a key beyond the size of a message, replicas would close the client's connections.
+            // We validate the range before subscribing. If a key made the message exceed the size
+            // limit, the replicas would close the client's connections.
             KvOperation::CheckRead(self.topic.keys.clone()).check().map_err(Error::Service)?;
         }
         let open = self.open.get_or_insert_with(|| {
@@ -198,7 +202,8 @@ async fn fetch(
     }
 }
 
-/// Orders the query for the next page. Unlike the refusals of single replicas, its refusal is final
+/// Fetches the next page of events through consensus, after replicas have refused to stream it. A
+/// replica may refuse only because it is lagging, whereas a refusal of the ordered query is final
 /// (RD-8).
 async fn order_page(
     client: &KeyValueClient,

@@ -5,7 +5,8 @@ use quorate_core::name::Name;
 use quorate_core::types::ClientId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The names and parties of clients. They never change, and revoked clients keep theirs.
+/// A cache of the names and parties of clients. Entries never go stale, because a client keeps its
+/// name and party even after it is revoked.
 #[derive(Clone, Default)]
 pub struct Writers(BTreeMap<ClientId, Writer>);
 
@@ -16,7 +17,7 @@ struct Writer {
 }
 
 impl Writers {
-    /// Asks the cluster for the names, unless those of these clients are known.
+    /// Asks the cluster for the names of those `writers` that are not cached yet.
     pub async fn learn(
         &mut self,
         client: &KeyValueClient,
@@ -43,7 +44,8 @@ impl Writers {
         self.0.contains_key(&writer)
     }
 
-    /// The name of a client, or its number if it has none. No client means that a lease expired.
+    /// The name of a client, or its number if it has no name. A `writer` of `None` means that the
+    /// change was caused by the expiry of a lease.
     pub fn name(&self, writer: Option<ClientId>) -> String {
         let Some(writer) = writer else { return "(expired)".to_owned() };
         let name = self.0.get(&writer).map(|known| &known.name).filter(|name| !name.is_empty());

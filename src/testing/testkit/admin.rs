@@ -1,4 +1,4 @@
-//! The pages at the admin address of a node on this machine.
+//! Fetches pages from the admin HTTP endpoint of a node on this machine.
 
 use crate::http;
 use quorate_message::node_status::EvidenceRecord;
@@ -30,7 +30,7 @@ pub fn status(address: SocketAddr) -> io::Result<NodeStatus> {
     parse(&get(address, "/status")?.1)
 }
 
-/// Requests the evidence that a node holds.
+/// Requests the evidence that a node has collected of other replicas' misbehaviour.
 pub fn evidence(address: SocketAddr) -> io::Result<Vec<EvidenceRecord>> {
     parse(&get(address, "/evidence")?.1)
 }

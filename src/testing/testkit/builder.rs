@@ -20,7 +20,8 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-/// Maximum attempts to start the cluster. Another process may take a port first.
+/// Maximum attempts to start the cluster. An attempt can fail because another process takes one of
+/// the chosen ports before the replica listens on it.
 const MAX_ATTEMPTS: usize = 8;
 
 /// Options of a [`Cluster`].
@@ -64,23 +65,25 @@ impl ClusterBuilder {
         self
     }
 
-    /// Lets the cluster belong to these parties, at least four. Each has one replica, in this
-    /// order, and a client of its own: see [`Cluster::party`].
+    /// Makes the cluster shared by these parties (organisations), of which there must be at least
+    /// four. Each party gets one replica, numbered in this order, and a client of its own: see
+    /// [`Cluster::party`].
     pub fn parties(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> ClusterBuilder {
         self.parties = Some(names.into_iter().map(|name| name.as_ref().to_owned()).collect());
         self
     }
 
-    /// Makes a replica byzantine, each time it starts. `docs/reference/behaviours.md` lists the
-    /// behaviours. All byzantine replicas of the cluster cooperate.
+    /// Makes a replica misbehave in the named way, also after it is restarted.
+    /// `docs/reference/behaviours.md` lists the behaviours. All byzantine replicas of the cluster
+    /// collude.
     pub fn byzantine(mut self, id: u16, behaviour: &str) -> ClusterBuilder {
         let kind = find_behaviour(behaviour);
         self.attackers.push((id, kind.map(|kind| Attacker::new(Some(kind), kind.create))));
         self
     }
 
-    /// Makes a replica byzantine with a behaviour of your own. Each start of the replica calls
-    /// `create`, which may capture parameters.
+    /// Makes a replica byzantine with a behaviour of your own. `create` is called each time the
+    /// replica starts, and may capture parameters for the behaviour.
     pub fn behaviour(
         mut self,
         id: u16,
@@ -110,19 +113,20 @@ impl ClusterBuilder {
         self
     }
 
-    /// Leads all connections through a [`Network`], which the test can delay and partition.
+    /// Routes all connections through a [`Network`], which the test can delay and partition.
     pub fn controlled_network(mut self) -> ClusterBuilder {
         self.has_network = true;
         self
     }
 
-    /// Lets [`Cluster::shutdown`] pass although correct replicas have different states.
+    /// Lets [`Cluster::shutdown`] pass even if correct replicas have different states.
     pub fn allow_divergence(mut self) -> ClusterBuilder {
         self.allows_divergence = true;
         self
     }
 
-    /// Lets [`Cluster::shutdown`] pass although a byzantine replica has never deviated.
+    /// Lets [`Cluster::shutdown`] pass even if a byzantine replica has never deviated from the
+    /// protocol.
     pub fn allow_idle(mut self) -> ClusterBuilder {
         self.allows_idle = true;
         self
@@ -164,7 +168,9 @@ impl ClusterBuilder {
 /// For Quorate's own tests, which also change files and start replicas in unusual ways.
 #[doc(hidden)]
 impl ClusterBuilder {
-    /// The directory is always a temporary one, and the ports are free ones unless they are given.
+    /// Sets the options with which the cluster's files are created. The directory in `options` is
+    /// ignored in favour of a temporary one, and free ports are chosen unless `options` lists them
+    /// explicitly.
     pub fn init_options(self, options: InitOptions) -> ClusterBuilder {
         ClusterBuilder { options, ..self }
     }

@@ -19,13 +19,14 @@ use quorate_replica::{Outgoing, To};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Precedes each deviation in the log.
+/// The prefix of each log message that reports a deviation from the protocol.
 pub(crate) const DEVIATION: &str = "deviated from the protocol: ";
 
-/// Maximum deviations in the log.
+/// Only this many deviations are logged. Later ones are just counted.
 const MAX_LOGGED: usize = 64;
 
-/// Changes the messages of a node.
+/// Passes a node's messages through a byzantine behaviour, which may drop, change, delay or add
+/// messages.
 pub struct ByzantineInterceptor(Mutex<Sender>);
 
 struct Sender {
@@ -38,8 +39,8 @@ struct Sender {
 }
 
 impl ByzantineInterceptor {
-    /// Creates the interceptor of a replica with this behaviour and identity key. Replicas with
-    /// the same collusion cooperate.
+    /// Creates the interceptor of a replica with this behaviour and identity key. Replicas that
+    /// share one `collusion` value coordinate their attacks.
     pub fn new(
         behaviour: Box<dyn Behaviour>,
         id: ReplicaId,
@@ -63,7 +64,7 @@ impl ByzantineInterceptor {
         ByzantineInterceptor(Mutex::new(Sender { replica, behaviour, logged: 0, deviations }))
     }
 
-    /// Adds its deviations to this counter.
+    /// Makes the interceptor count its deviations from the protocol in the given shared counter.
     pub(crate) fn count_in(&self, deviations: Arc<AtomicU64>) {
         self.0.lock().deviations = deviations;
     }

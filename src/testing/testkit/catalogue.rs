@@ -2,16 +2,16 @@
 
 use serde::Serialize;
 
-/// One row of the list.
+/// The description of one built-in byzantine behaviour.
 #[derive(Serialize)]
 pub struct ListedBehaviour {
-    /// Its name on the command line.
+    /// The behaviour's name on the command line.
     pub name: &'static str,
-    /// What it does.
+    /// What a replica with this behaviour does.
     pub description: &'static str,
     /// The part of the protocol that it attacks.
     pub attacks: &'static str,
-    /// What a test must do to make it deviate.
+    /// What a test must do to make the replica deviate from the protocol.
     pub trigger: &'static str,
 }
 

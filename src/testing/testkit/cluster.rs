@@ -24,11 +24,12 @@ use tempfile::TempDir;
 /// Time limit for a replica to become ready, and for an operation. Test machines may be busy.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A cluster in this process. End its test with [`Cluster::shutdown`]: dropping it also stops the
-/// replicas, but fails no test.
+/// A cluster that runs in this process. End each test with [`Cluster::shutdown`]. Dropping the
+/// cluster also stops the replicas, but cannot fail the test if something went wrong.
 pub struct Cluster {
     pub(crate) nodes: BTreeMap<u16, Node>,
-    /// They outlive their nodes, so that stopped replicas are judged, too.
+    /// A witness records a replica's recent states. Witnesses outlive their nodes, so that stopped
+    /// replicas are also checked for divergence.
     pub(crate) witnesses: BTreeMap<u16, Arc<Witness>>,
     pub(crate) layout: Layout,
     pub(crate) parties: Vec<Name>,
@@ -44,7 +45,7 @@ pub struct Cluster {
 
 quorate_core::debug_as_name!(Cluster);
 
-/// What makes a replica byzantine, through all its starts.
+/// A replica's byzantine behaviour and its count of deviations, which are kept across restarts.
 #[derive(Clone)]
 pub(crate) struct Attacker {
     /// None for a behaviour that is not built in.
@@ -73,7 +74,8 @@ impl Cluster {
         ClusterBuilder::new()
     }
 
-    /// Judges the test, stops all replicas, and deletes the files.
+    /// Checks the cluster for failures that a test's own assertions would miss, stops all replicas,
+    /// and deletes the files.
     ///
     /// # Errors
     /// [`ClusterError::Verdict`] with these findings:
@@ -95,7 +97,8 @@ impl Cluster {
             );
         }
         if !self.allows_divergence {
-            // Replicas that stay behind are compared as far as they have come.
+            // We give lagging replicas time to catch up. Any that still lag are compared on the
+            // batches that they have executed.
             let working = self.correct_among(self.working());
             unblock(move || verdict::catch_up(&working)).await;
         }
@@ -107,7 +110,8 @@ impl Cluster {
                     }
                     error => error.to_string(),
                 };
-                // The crash explains why it has not deviated.
+                // If a byzantine replica has crashed, that explains why it never misbehaved, so we
+                // report only the crash.
                 findings.retain(|found| !matches!(found, Finding::Idle { replica: idle, .. } if *idle == replica));
                 findings.push(Finding::Crashed { replica, cause });
             }
@@ -126,8 +130,9 @@ impl Cluster {
             self.start(id).await?;
         }
         for id in self.ids() {
-            // A byzantine primary that is still starting would be replaced before it can misbehave.
-            // But one that already misbehaves may never be ready.
+            // We also wait for byzantine replicas, because a primary that is still starting would
+            // be replaced before it could misbehave. But a replica that already misbehaves may
+            // never become ready, so we stop waiting at its first deviation.
             self.wait_ready_or(id, || self.deviations(id) > 0).await?;
         }
         Ok(())
@@ -136,8 +141,8 @@ impl Cluster {
 
 /// # Clients
 impl Cluster {
-    /// Connects a client of the key-value service, with all rights. Each call uses the next client
-    /// of the cluster, and starts again after the last one.
+    /// Connects a client of the key-value service that has all rights. Each call uses the cluster's
+    /// next client identity, and wraps around after the last one.
     pub async fn key_value(&self) -> Result<KeyValueClient, ClusterError> {
         Ok(KeyValueClient::new(self.client().await?))
     }
@@ -149,8 +154,9 @@ impl Cluster {
         Ok(builder.connect().await?)
     }
 
-    /// Connects the own client of a party. It reads all keys, and writes those under the party's
-    /// name, such as `acme/price`, and those that a policy opens to it.
+    /// Connects the client that belongs to a party. This client may read all keys. It may write the
+    /// keys under the party's name, such as `acme/price`, and any keys that a policy allows it to
+    /// write.
     pub async fn party(&self, name: &str) -> Result<KeyValueClient, ClusterError> {
         let builder = self.client_builder(self.client_of(name)?)?;
         Ok(KeyValueClient::new(builder.connect().await?))
@@ -161,7 +167,8 @@ impl Cluster {
         Ok(self.first_party_client() + self.find_party(party)?)
     }
 
-    /// Options for connecting a client. Tests may change them first.
+    /// Returns a builder for the client with this number, so that a test can change its options
+    /// before connecting.
     pub fn client_builder(&self, client: usize) -> Result<ClientBuilder, ClusterError> {
         let count = self.layout.clients.len();
         let unknown = ClusterError::Unknown { kind: "client", id: client, count };
@@ -180,7 +187,8 @@ impl Cluster {
 }
 
 /// # Policies and programs
-/// These need [`ClusterBuilder::parties`]. Each is a real proposal, which all parties approve.
+/// These methods need [`ClusterBuilder::parties`]. Each one submits a real governance proposal,
+/// which the administrators of all parties approve.
 impl Cluster {
     /// Protects an empty prefix with a policy such as [`Policy::Owned`] or [`Policy::WriteOnce`],
     /// and lets the parties write there.
@@ -193,7 +201,8 @@ impl Cluster {
         administrators.set_policy(prefix.as_ref(), policy).await
     }
 
-    /// Lets the keys of an empty prefix change only if `needed` of these parties consent.
+    /// Protects a prefix that has no keys yet, so that its keys change only if `needed` of these
+    /// parties consent.
     pub async fn require_consent(
         &self,
         prefix: impl AsRef<[u8]>,
@@ -221,7 +230,7 @@ impl Cluster {
 
 /// # Faults
 impl Cluster {
-    /// Starts a replica with its data, unless it runs already.
+    /// Starts a replica with the data that it has on disk, unless it is already running.
     pub async fn start(&mut self, id: u16) -> Result<(), ClusterError> {
         if self.nodes.contains_key(&id) {
             return Ok(());
@@ -229,7 +238,8 @@ impl Cluster {
         self.start_node(id, self.node_builder(id)?).await
     }
 
-    /// Stops a replica, if it runs. A primary does not hand over, so the others must replace it.
+    /// Stops a replica, if it is running. A primary does not hand over its role first, so the other
+    /// replicas have to replace it through a view change.
     pub async fn stop(&mut self, id: u16) -> Result<(), ClusterError> {
         match self.nodes.remove(&id) {
             None => self.config_path(id).map(drop),
@@ -263,8 +273,8 @@ impl Cluster {
         self.attackers.get(&id).map_or(0, Attacker::deviations)
     }
 
-    /// Waits until all acknowledged writes are executed at each correct replica that runs and
-    /// reaches a quorum.
+    /// Waits until every correct replica has executed all acknowledged writes. Replicas that are
+    /// stopped, or cut off from a quorum, are not waited for.
     pub async fn catch_up(&self) -> Result<(), ClusterError> {
         let working = self.correct_among(self.working());
         let behind = unblock(move || verdict::catch_up_within(&working, TIMEOUT)).await;
@@ -317,7 +327,7 @@ impl Cluster {
         Ok(self.layout.replicas.get(usize::from(id)).ok_or(unknown)?)
     }
 
-    /// The replicas that run, and reach a quorum.
+    /// The replicas that are running and can reach a quorum.
     fn working(&self) -> Vec<u16> {
         let running = Vec::from_iter(self.nodes.keys().copied());
         match &self.network {
@@ -370,7 +380,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Compares the states of the correct replicas, once, at the end of a test.
+    /// Compares the states of the correct replicas at the end of a test. This discards the recorded
+    /// states, so a second call finds nothing.
     pub fn take_divergence(&mut self) -> Option<Finding> {
         let correct = self.correct_among(self.witnesses.keys().copied().collect());
         self.witnesses.clear();
@@ -383,7 +394,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // A test that fails early never gets its verdict, which may name the cause.
+        // A test that fails early never reaches `shutdown`. We still print any divergence, because
+        // it may be the cause of the failure.
         if let Some(finding) = self.take_divergence() {
             eprintln!("{finding}");
         }

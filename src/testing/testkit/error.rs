@@ -13,7 +13,7 @@ use std::{fmt, io};
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {
-    /// [`Cluster::shutdown`](crate::Cluster::shutdown) has judged the test.
+    /// [`Cluster::shutdown`](crate::Cluster::shutdown) has found these problems, so the test fails.
     #[error("{}", Vec::from_iter(.0.iter().map(with_opt_out)).join("\n"))]
     Verdict(Vec<Finding>),
     /// There is no byzantine behaviour of this name.
@@ -80,7 +80,7 @@ pub enum ClusterError {
     /// The temporary directory cannot be written.
     #[error("cannot write the cluster's files ({0}): free disk space, or set TMPDIR")]
     Directory(#[from] io::Error),
-    /// The relays of the network cannot listen.
+    /// The controlled network cannot open the TCP relays that carry its links.
     #[error("cannot open a relay for each link ({0}): raise 'ulimit -n', or use fewer clients")]
     Network(io::Error),
     /// The command needs a running replica.
@@ -94,7 +94,7 @@ pub enum ClusterError {
         /// The reasons that it reports.
         why: Vec<String>,
     },
-    /// A replica's status does not meet a condition in time. This is its last one.
+    /// A replica's status did not meet the awaited condition in time. The value is its last status.
     #[error("replica {} did not meet the condition within {TIMEOUT:?}: {:?}", .0.id, .0)]
     Timeout(Arc<NodeStatus>),
     /// These replicas do not catch up.
@@ -102,7 +102,8 @@ pub enum ClusterError {
     Behind(Vec<u16>),
 }
 
-/// A test that returns or unwraps an error prints it in this format, so it is the message, too.
+/// A test that returns or unwraps an error prints it with `Debug`, so `Debug` shows the same
+/// readable message as `Display`.
 impl fmt::Debug for ClusterError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, out)

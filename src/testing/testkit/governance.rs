@@ -12,7 +12,7 @@ use quorate_core::name::Name;
 use quorate_message::proposal::MAX_LIFETIME;
 use std::path::Path;
 
-/// The administrators of all parties, and a client that carries their proposal.
+/// The admin keys of all parties, and a client that submits the proposals signed with them.
 pub struct Administrators {
     parties: Vec<Name>,
     proposer: Proposer,
@@ -39,7 +39,8 @@ impl Administrators {
         self.set_policy(prefix, Policy::Program { code: Some(module.code) }).await
     }
 
-    /// The parties that the policy names get the right to write the prefix, or else all parties.
+    /// Sets the policy of a prefix, and grants the right to write there to the parties that the
+    /// policy names. If it names none, all parties get that right.
     pub async fn set_policy(self, prefix: &[u8], policy: Policy) -> Result<(), ClusterError> {
         let result = self.propose(prefix, policy).await;
         self.client.close().await;

@@ -16,8 +16,9 @@
 //! # }
 //! ```
 //!
-//! End each test with [`Cluster::shutdown`], because it judges the test. It fails if correct
-//! replicas have diverged, or if a byzantine replica never got to misbehave.
+//! End each test with [`Cluster::shutdown`], which checks for failures that your own assertions
+//! would miss. It fails if correct replicas have diverged, or if a byzantine replica never got to
+//! misbehave.
 //!
 //! | to | use |
 //! | --- | --- |
@@ -31,7 +32,7 @@
 //! | run a service of your own | [`ClusterBuilder::service`] |
 //! | look inside | [`Cluster::status`], [`Cluster::wait_for`], [`Cluster::deviations`] |
 //!
-//! The guide `docs/guides/malicious-replica.md` leads through these.
+//! The guide `docs/guides/malicious-replica.md` walks through these features.
 
 #![warn(missing_docs, unreachable_pub)]
 

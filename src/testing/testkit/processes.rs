@@ -87,7 +87,7 @@ pub struct Processes {
 }
 
 impl Processes {
-    /// Prepares the replicas of these files, and starts none of them.
+    /// Prepares to run the replicas in `layout` with the binary `program`, but starts none of them.
     pub fn new(program: PathBuf, layout: Layout) -> Result<Processes, ProcessError> {
         let admin = |path: &PathBuf| ReplicaConfig::load(path).map(|config| config.admin);
         let admins = layout.replicas.iter().map(admin).collect::<Result<_, _>>()?;
@@ -101,7 +101,8 @@ impl Processes {
         Ok(Processes { program, layout, logs, admins, behaviours, children })
     }
 
-    /// Prepares a replica that joins later, from its configuration. It must have the next number.
+    /// Adds a replica that joins the cluster later, given its configuration file. Its ID must be
+    /// the next unused one, because replicas are looked up by position.
     pub fn add(&mut self, config: PathBuf) -> Result<(), ProcessError> {
         self.admins.push(ReplicaConfig::load(&config)?.admin);
         self.layout.replicas.push(config);
@@ -143,8 +144,8 @@ impl Processes {
         self.logs.join(format!("replica-{id}.log"))
     }
 
-    /// How many deviations from the protocol a replica has logged. Each of its processes logs only
-    /// its first ones.
+    /// How many deviations from the protocol a replica has logged. The real number may be higher,
+    /// because the replica logs only the first deviations after each start.
     pub fn deviations(&self, id: u16) -> usize {
         let log = fs::read(self.log(id)).unwrap_or_default();
         String::from_utf8_lossy(&log).matches(DEVIATION).count()
@@ -174,8 +175,9 @@ impl Processes {
         command.arg("--config").arg(&self.layout.replicas[usize::from(id)]);
         command.arg("--until-stdin-closes").args(arguments);
         command.env_remove("QUORATE_CONFIG").stdin(Stdio::piped()).stdout(Stdio::null());
-        // Ctrl-C then reaches only the parent. And if the parent is killed, the system sends a
-        // paused replica SIGHUP, because its group is orphaned.
+        // Each replica gets its own process group, so that Ctrl-C reaches only the parent. It also
+        // means that a paused replica does not linger if the parent is killed: its group is then
+        // orphaned, so the system sends it SIGHUP.
         command.process_group(0);
         let opened = OpenOptions::new().create(true).append(true).open(&log).map_err(|error| {
             ProcessError::System { what: format!("cannot write {}", log.display()), error }
@@ -240,7 +242,7 @@ impl Processes {
         }
     }
 
-    /// Stops a replica in order, and waits until its process has ended.
+    /// Stops a replica gracefully with SIGTERM, and waits until its process has ended.
     pub fn terminate(&mut self, id: u16) -> Option<ExitStatus> {
         self.signal(id, Signal::TERM);
         self.children.remove(&id)?.wait().ok()
@@ -275,7 +277,7 @@ impl Processes {
         Pid::from_raw(i32::try_from(child.id()).ok()?)
     }
 
-    /// Stops all replicas in order, and waits until their processes have ended.
+    /// Stops all replicas gracefully with SIGTERM, and waits until their processes have ended.
     pub fn terminate_all(&mut self) {
         let running: Vec<u16> = self.children.keys().copied().collect();
         for id in &running {
@@ -328,7 +330,8 @@ pub fn existing_layout(directory: &Path) -> Result<Option<Layout>, ConfigError> 
         directory: directory.to_path_buf(),
         id: file.id(),
         replicas: named("replica", file.replicas.len()),
-        // The clients of parties are named after them, and may not write every key.
+        // We list only the numbered clients. The parties' clients have files named after their
+        // party, and lack the right to write every key.
         clients: named("client", file.clients.len())
             .into_iter()
             .take_while(|path| path.exists())

@@ -9,11 +9,12 @@ use std::fmt::Display;
 use std::fs;
 use std::str::FromStr;
 
-/// The tables of a replica's file from this one on may be changed. Before it are the paths, the
-/// addresses and the log, on which a test cluster relies.
+/// Tests may change only this table of a replica's file and the tables after it. The earlier part
+/// holds the paths, the addresses and the log settings, on which a test cluster relies.
 const FIRST_TABLE: &str = "\n[settings]\n";
 
-/// The settings of the table `[testing]`, which a new file does not list.
+/// The settings of the table `[testing]`. A generated replica file does not list them, so they have
+/// to be added instead of replaced.
 const FOR_TESTS: [&str; 3] = ["scrub_interval", "segment_bytes", "tentative_threshold"];
 
 /// A value for a parameter of the cluster, or for a setting of all its replicas.
@@ -23,7 +24,7 @@ pub struct Setting {
     value: String,
 }
 
-/// Writes the files of a new cluster. Of two settings with one name, the later one counts.
+/// Writes the files of a new cluster. If two settings have the same name, the later one wins.
 pub fn write_files(mut options: InitOptions, settings: &[Setting]) -> Result<Layout, ClusterError> {
     for setting in settings.iter().filter(|setting| setting.is_parameter()) {
         let assignment = format!("{}={}", setting.name, setting.value).parse::<Assignment>();
@@ -40,12 +41,13 @@ pub fn write_files(mut options: InitOptions, settings: &[Setting]) -> Result<Lay
 }
 
 impl Setting {
-    /// The value has the form that it has in a file, without quotes.
+    /// Creates a setting. Write `value` as in a configuration file, but without quotes.
     pub fn new(name: &str, value: impl Display) -> Setting {
         Setting { name: name.to_owned(), value: value.to_string() }
     }
 
-    /// Changes the file of each replica, which lists an operator's settings, at least as comments.
+    /// Writes this setting into each replica's file. A generated file has a line for every setting
+    /// meant for operators, possibly commented out, and that line is replaced.
     pub fn apply_to_replicas(&self, layout: &Layout) -> Result<(), ClusterError> {
         let Setting { name, value } = self;
         let is_bare = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();

@@ -1,7 +1,8 @@
 //! Judges a test at its end, for [`Cluster::shutdown`](crate::Cluster::shutdown) and `quorate dev`.
 //!
-//! A test's own assertions miss two failures. Replicas that have diverged still give equal answers
-//! for a while. And a cluster tolerates an attack that never happened.
+//! A test's own assertions miss two kinds of failure. Replicas whose states have diverged may still
+//! give the same answers for a while. And a test of an attack passes trivially if the byzantine
+//! replica never actually misbehaved.
 //!
 //! All functions here block.
 
@@ -24,27 +25,31 @@ const PATIENCE: Duration = Duration::from_secs(5);
 #[serde(tag = "kind", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Finding {
-    /// A correct replica had another state than others, after the same batches.
+    /// A correct replica's state differed from that of other replicas after they had executed the
+    /// same batches.
     Diverged {
         /// Number of the replica.
         replica: u16,
-        /// A replica with another state. None if only a checkpoint of a quorum shows that.
+        /// A replica whose state was different. `None` if the divergence is only known because a
+        /// quorum signed a checkpoint with a different state.
         other: Option<u16>,
         /// The first sequence number at which the states are known to differ.
         seq: u64,
         /// Where they differ, such as `the key "updated"`. None if the states are no longer kept.
         difference: Option<String>,
     },
-    /// A byzantine replica has sent just what a correct one would.
+    /// A byzantine replica sent exactly what a correct replica would have sent, so the test never
+    /// exercised the attack.
     Idle {
         /// Number of the replica.
         replica: u16,
-        /// The name of its behaviour. None if that is not built in.
+        /// The name of the replica's behaviour, or `None` for a behaviour of your own.
         behaviour: Option<&'static str>,
-        /// What the test must do to make it deviate.
+        /// What the test must do to make the replica misbehave.
         trigger: &'static str,
     },
-    /// A correct replica has stopped by itself. The others hide that from clients.
+    /// A replica stopped by itself. Clients may not have noticed, because the other replicas kept
+    /// serving them.
     Crashed {
         /// Number of the replica.
         replica: u16,
@@ -53,8 +58,9 @@ pub enum Finding {
     },
 }
 
-/// Waits until these replicas have executed whatever one of them may have shown to a client.
-/// Returns those that are still behind when none has made progress for a while.
+/// Waits until each of these replicas has executed every batch whose results any of them may have
+/// sent to a client. Gives up when no lagging replica has made progress for a while, and returns
+/// the replicas that are still behind.
 pub fn catch_up(replicas: &BTreeMap<u16, WitnessAt>) -> Vec<u16> {
     catch_up_within(replicas, PATIENCE)
 }
@@ -66,7 +72,8 @@ pub(crate) fn catch_up_within(replicas: &BTreeMap<u16, WitnessAt>, patience: Dur
     loop {
         let ask = |(id, witness): (&u16, &WitnessAt)| (*id, witness.progress().unwrap_or_default());
         let all = BTreeMap::from_iter(replicas.iter().map(ask));
-        // Later writes do not raise the goal, but a view change may drop a batch below it.
+        // The goal never rises, or ongoing writes would keep us waiting for ever. It may fall,
+        // because a view change can drop a batch that was not committed yet.
         goal = goal.min(all.values().map(|progress| progress.barrier).max().unwrap_or(0));
         let executed = all.into_iter().map(|(id, progress)| (id, progress.executed));
         let behind = BTreeMap::from_iter(executed.filter(|(_, executed)| *executed < goal));
@@ -81,9 +88,11 @@ pub(crate) fn catch_up_within(replicas: &BTreeMap<u16, WitnessAt>, patience: Dur
     }
 }
 
-/// Finds the earliest difference between the states of correct replicas. Later ones follow from it.
+/// Finds the earliest difference between the states of correct replicas. Later differences are only
+/// consequences of the first.
 ///
-/// The error is a replica that has not answered. Without it, nothing might have been compared.
+/// If a replica does not answer, its ID is returned as an error. Skipping such replicas could let a
+/// test pass without comparing anything.
 pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Result<Option<Finding>, u16> {
     let mut digests = BTreeMap::<u64, Vec<_>>::new();
     for (id, witness) in correct {
@@ -100,7 +109,9 @@ pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Result<Option<Find
         }
     }
 
-    // A replica that a checkpoint has outvoted fetches the others' state, and then agrees again.
+    // A replica whose state contradicts a stable checkpoint fetches the others' state, and then
+    // agrees with them again. The digests above may miss that, so we also ask each replica whether
+    // it has ever diverged.
     for (&replica, witness) in correct {
         if let Some(seq) = witness.progress().ok_or(replica)?.diverged_at {
             return Ok(Some(Finding::Diverged { replica, other: None, seq, difference: None }));
@@ -109,14 +120,16 @@ pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Result<Option<Find
     Ok(None)
 }
 
-/// Judges a byzantine replica. `kind` is none for a behaviour that is not built in.
+/// Returns a finding if a byzantine replica has never deviated from the protocol. `kind` is `None`
+/// for a behaviour that is not built in.
 pub fn find_idle(
     replica: u16,
     kind: Option<BehaviourKind>,
     is_running: bool,
     has_deviated: impl Fn() -> bool,
 ) -> Option<Finding> {
-    // Given time, these behaviours would deviate by themselves, but no longer beside the test.
+    // We don't wait for behaviours that act at random or periodically. They would deviate
+    // eventually, but only after the test has ended, which would prove nothing.
     let acts_by_chance = kind.is_some_and(|kind| kind.trigger == Trigger::Chance);
     let began = Instant::now();
     while is_running && !acts_by_chance && !has_deviated() && began.elapsed() < PATIENCE {

@@ -18,10 +18,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Covers the default interval between two checkpoints.
+/// How many recent states are kept. This covers the default interval between two checkpoints, at
+/// which the protocol compares states itself.
 const KEPT_STATES: usize = 128;
 
-/// A witness may have to hash large states, on a busy machine.
+/// How long to wait for a witness in another process. The timeout is generous, because the witness
+/// may have to hash large states on a busy machine.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PROGRESS: &str = "/witness/progress";
@@ -35,17 +37,19 @@ pub struct Witness(Mutex<Seen>);
 #[derive(Default)]
 struct Seen {
     progress: Progress,
-    /// By sequence number. A step may execute several batches, so there are gaps.
+    /// The recent states, by sequence number. Some numbers are missing, because one step of the
+    /// replica may execute several batches.
     recent: BTreeMap<u64, State>,
-    /// The states whose digests were reported last. A busy replica would otherwise have forgotten
-    /// them when it is asked where they differ.
+    /// The states whose digests were reported last. If the digests differ, we will be asked which
+    /// keys differ, and by then a busy replica may have dropped those states from `recent`.
     reported: BTreeMap<u64, State>,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Progress {
     pub(crate) executed: u64,
-    /// A client may have seen results up to this number: tentative replies precede the execution.
+    /// A client may have seen results up to this sequence number. It can exceed `executed`, because
+    /// a replica sends tentative replies before a batch is committed.
     pub(crate) barrier: u64,
     /// The first stable checkpoint that contradicted this replica's state.
     pub(crate) diverged_at: Option<u64>,
@@ -84,7 +88,7 @@ impl Inspector for Witness {
 
 impl Witness {
     fn report_digests(&self) -> BTreeMap<u64, String> {
-        // The replica does not wait for the hashing.
+        // We hash a copy without holding the lock, so that the replica is not blocked meanwhile.
         let states = self.0.lock().recent.clone();
         let digests =
             states.iter().map(|(seq, state)| (*seq, state.digest().to_string())).collect();
@@ -93,7 +97,8 @@ impl Witness {
     }
 }
 
-/// Where a [`Witness`] is. Each question blocks, and has no answer if its process does not run.
+/// Where to find a [`Witness`]. Each query blocks, and returns `None` if the witness's process is
+/// not running.
 #[derive(Clone)]
 pub enum WitnessAt {
     /// In this process.

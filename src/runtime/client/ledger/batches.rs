@@ -1,4 +1,5 @@
-//! Fetches the records that continue a replay, from the replicas in turn (LG-4, LG-5).
+//! Fetches the next ledger records for a `Replay`, which verifies and re-executes them. The
+//! replicas take turns at being asked (LG-4, LG-5).
 
 use super::sources::{Answer, Sources};
 use super::{LedgerError, Replay};
@@ -13,17 +14,19 @@ use tokio::time::{Instant, sleep_until};
 /// Time without data after which the next replica is asked, too.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// A turn costs its replica no more than this. A caller may have paused for any time.
+/// The most waiting time that one query can count against a replica's fair share. Our caller may
+/// stop polling for any length of time, and that delay is not the replica's fault.
 const MAX_CHARGE: Duration = Duration::from_secs(15);
 
-/// Pause after a small response. So one query fetches many new batches, and costs the replicas
-/// little.
+/// Pause after a small response, which suggests that we have caught up. New batches accumulate
+/// meanwhile, so that the replicas answer fewer queries.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Bytes of a response after which more is probably waiting.
+/// After a response of at least this size, more records are probably waiting, so we ask again
+/// without a pause.
 const LARGE_BYTES: usize = 128 << 10;
 
-/// Interval at which a follower without news checks that the cluster is still there.
+/// While no new records arrive, we check at this interval that the cluster is still reachable.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Batches {
@@ -42,20 +45,21 @@ impl Default for Batches {
     }
 }
 
-/// The latest query, until it is answered or late.
+/// One replica's turn to supply records. It lasts from our query until the answer or the timeout.
 struct Turn {
     to: ReplicaId,
     query: LedgerQuery,
     began: Instant,
 }
 
-/// The wait for one record.
+/// The state of our wait for the next record.
 struct Wait {
     since: Instant,
     checked_at: Instant,
-    /// The replicas that no longer have it.
+    /// The replicas that say they have deleted the record.
     gone: BTreeSet<ReplicaId>,
-    /// For how long the others were asked after the `W`-th one said so. Outages do not count.
+    /// For how long we have asked the other replicas since `f + 1` said that they have deleted the
+    /// record. Time during outages does not count.
     searched: Duration,
 }
 
@@ -65,9 +69,11 @@ impl Batches {
         self.received.as_ref().is_none_or(|(_, records)| records.is_empty())
     }
 
-    /// Applies the next record. None if the replicas no longer have it. Cancel-safe.
+    /// Fetches and applies the next record. Returns `None` if the replicas no longer have it. This
+    /// method is cancel-safe.
     ///
-    /// If the record is known to exist, the wait has the client's timeout.
+    /// If `is_decided` says that the record exists, the wait fails after the client's timeout.
+    /// Otherwise it may last for ever, because the cluster may simply be idle.
     pub(super) async fn next(
         &mut self,
         sources: &mut Sources,
@@ -107,14 +113,16 @@ impl Batches {
         }
     }
 
-    /// Takes the next answer of any replica. Asks another one first, unless a current query is
-    /// pending: if each stale answer caused a new query, the duplicates would never end.
+    /// Takes the next answer from any replica. Before that, it sends a new query, unless one for
+    /// the current position is still pending. If every stale answer triggered a new query, the
+    /// duplicate queries would never end.
     async fn fetch(&mut self, sources: &mut Sources, replay: &Replay) -> Result<(), LedgerError> {
         let epoch = replay.verifier().epoch().number();
         let asked =
             LedgerQuery::Batches { epoch, after: replay.reached(), certified: replay.certified() };
         if self.turn.as_ref().is_none_or(|turn| turn.query != asked) {
-            // Another replica's late answer has overtaken this turn.
+            // A late answer from another replica has advanced the replay, so the pending query is
+            // out of date.
             if let Some(turn) = self.turn.take() {
                 self.charge(&turn, Duration::ZERO, sources);
             }
@@ -194,12 +202,14 @@ impl Batches {
 }
 
 impl Wait {
-    /// Whether a correct replica lacks the record.
+    /// Whether `f + 1` replicas, and so at least one correct replica, have deleted the record. We
+    /// then search for it among the others.
     fn is_searching(&self, sources: &Sources) -> bool {
         self.gone.len() >= sources.committee().weak_quorum()
     }
 
-    /// Whether the others cannot be expected to send it, either.
+    /// Whether to give up on the record, because the search has timed out, or because every replica
+    /// has either deleted the record or is known to be faulty.
     fn is_gap(&self, sources: &Sources) -> bool {
         let is_useless = |id| self.gone.contains(&id) || sources.is_faulty(id);
         self.is_searching(sources)
@@ -208,7 +218,8 @@ impl Wait {
     }
 }
 
-/// Whether a record continues the replay. A valid one that skips batches must not cause a gap.
+/// Whether a record directly continues the replay. A faulty replica could send a valid record from
+/// further ahead, and accepting that record would leave a needless gap in the ledger.
 fn is_next(record: &LedgerRecord, replay: &Replay) -> bool {
     let reached = replay.reached();
     match record {

@@ -14,17 +14,18 @@ use std::path::Path;
 
 /// The total order of a cluster as a stream: every executed operation, once and in order.
 ///
-/// The client needs the right to read all keys. It verifies each batch and executes it again, so it
-/// holds the whole state in memory, and no replica can forge, omit or reorder an operation.
+/// The client needs the right to read all keys. The ledger verifies each batch of operations and
+/// executes it again, so no replica can forge, omit or reorder an operation. To do that, it holds
+/// the cluster's whole state in memory.
 ///
-/// It needs the feature `ledger` of this crate.
+/// This type needs the feature `ledger` of this crate.
 ///
 /// The stream saves the batches in a directory, which `quorate ledger verify` and `show` can read.
 /// After a restart it reads that directory first. Store the number of the last batch that you have
 /// processed, and pass it to [`Ledger::after`].
 ///
-/// The ledger of a restored cluster begins with a gap, unless `base.state` lies beside the client's
-/// cluster file.
+/// If the cluster was restored from a snapshot, its ledger begins with a gap, unless the restore's
+/// `base.state` file is in the same directory as the client's cluster file.
 ///
 /// ```no_run
 /// use quorate_client::{Client, Ledger, LedgerError, LedgerEvent, Seq};
@@ -47,7 +48,8 @@ use std::path::Path;
 pub struct Ledger {
     sources: Sources,
     replay: Replay,
-    /// The directory while it is read. Then the appender has it.
+    /// Holds the directory while its saved records are being read. After that, `appender` takes
+    /// over.
     resume: Option<Resume>,
     appender: Option<Appender>,
     batches: Batches,
@@ -70,14 +72,18 @@ pub enum LedgerEvent {
     Batch {
         /// Its sequence number.
         seq: Seq,
-        /// The agreed time.
+        /// The time that the replicas agreed on for this batch.
         time: Timestamp,
         /// The operations that it executed; possibly none.
         operations: Vec<ExecutedOperation>,
     },
-    /// The replicas no longer had some batches, so the ledger continues with a certified state. A
-    /// new ledger may begin like this. New gaps, and all gaps after [`Ledger::after`], need
-    /// [`Ledger::allow_gaps`].
+    /// The replicas had already deleted some batches, so the ledger skipped them and continues from
+    /// a state that a quorum of replicas has signed.
+    ///
+    /// By default, you only get this event at the start of a new ledger, or for a gap that is
+    /// already recorded in the directory. Any other gap is an error unless you use
+    /// [`Ledger::allow_gaps`]. If you resume with [`Ledger::after`], every gap after that point
+    /// needs this permission.
     Gap {
         /// The last batch before the gap; 0 if the stream begins with it.
         after: Seq,
@@ -116,21 +122,21 @@ impl Ledger {
         Ledger { allows_gaps, ..self }
     }
 
-    /// Sets how states are downloaded.
+    /// Sets the rate limit and the progress callback for downloads of the cluster's state.
     #[doc(hidden)]
     #[must_use]
     pub fn pace(self, pace: Pace) -> Ledger {
         Ledger { pace, ..self }
     }
 
-    /// Ends the stream once it has all writes that were acknowledged before this call. Returns that
-    /// number.
+    /// Makes the stream end once it has returned all writes that were acknowledged before this
+    /// call. Returns the sequence number at which the stream will end.
     pub async fn stop_at_present(&mut self) -> Result<Seq, LedgerError> {
         let present = self.sources.present().await?;
         Ok(*self.end.insert(present))
     }
 
-    /// The last verified batch.
+    /// The sequence number of the last verified batch.
     pub fn reached(&self) -> Seq {
         self.replay.reached()
     }
@@ -140,12 +146,14 @@ impl Ledger {
         self.resume.is_none()
     }
 
-    /// Whether the cluster was restored, and the ledger has not begun with its `base.state`.
+    /// Whether the cluster was restored from a snapshot, and this ledger has not loaded the
+    /// restore's initial state from `base.state`.
     pub fn lacks_base(&self) -> bool {
         self.lacks_base
     }
 
-    /// Waits for the next event. None after [`Ledger::stop_at_present`].
+    /// Waits for the next event. Returns `None` once the stream has reached the end that
+    /// [`Ledger::stop_at_present`] has set.
     ///
     /// It is cancel-safe, and may be called again after an [outage](LedgerError::is_outage). After
     /// any other error, open the ledger again.
@@ -182,7 +190,8 @@ impl Ledger {
 
     /// Makes all batches so far durable. The ledger does that by itself at each checkpoint.
     pub fn sync(&mut self) -> Result<(), LedgerError> {
-        // An incomplete state stays hidden.
+        // Syncing would make a partly downloaded state visible in the directory, which would then
+        // not be a valid ledger. So we skip it until the state is complete.
         let appender = self.appender.as_mut().filter(|_| self.replay.executor().is_ok());
         Ok(appender.map_or(Ok(()), Appender::sync)?)
     }
@@ -238,8 +247,9 @@ impl Ledger {
     }
 }
 
-/// Begins a new ledger of a restored cluster with its base (RS-6). Returns false if the ledger has
-/// begun already, or the client lacks the file.
+/// Begins a new ledger of a restored cluster with the state from which the cluster was restored,
+/// `base.state` (RS-6). Returns false if the ledger has already begun, or if the client lacks that
+/// file.
 fn save_base(
     client: &Client,
     replay: &mut Replay,

@@ -25,14 +25,15 @@ use std::sync::Arc;
 
 type Replay = quorate_ledger::Replay<Ed25519>;
 
-/// Maximum downloads of states that the replicas delete meanwhile.
+/// Maximum attempts to download a snapshot. An attempt fails if the replicas delete the state or
+/// its later batches during the download.
 const MAX_ATTEMPTS: usize = 4;
 
-/// How fast a state is downloaded, and who learns of the progress.
+/// The rate limit and the progress callback for downloading the cluster's state.
 pub struct Pace {
     /// The maximum rate. The default leaves most of a small machine to the cluster's other clients.
     pub bytes_per_second: u64,
-    /// Receives the downloaded bytes.
+    /// Called with the number of bytes downloaded so far.
     pub on_progress: Box<dyn Fn(u64) + Send + Sync>,
 }
 
@@ -49,7 +50,7 @@ pub enum LedgerError {
     /// The cluster does not answer, or does not accept the client.
     #[error(transparent)]
     Client(#[from] Error),
-    /// The client lacks the right, or has lost it.
+    /// The client does not have the right to read all keys, or has lost that right.
     #[error(
         "this client may not read all keys, which snapshots and the ledger contain: use a client with \
          the right 'r:', or grant it with 'quorate client rights'"
@@ -77,7 +78,7 @@ pub enum LedgerError {
         /// The last batch before the gap.
         after: Seq,
     },
-    /// Records that a quorum has signed do not give a valid history.
+    /// The records carry the signatures of a quorum, but do not form a valid history.
     #[error(transparent)]
     Invalid(
         #[doc(hidden)]
@@ -120,8 +121,8 @@ impl LedgerError {
 }
 
 impl ClientBuilder {
-    /// Sets the cluster's service, with which the client executes a ledger again. Default: the
-    /// key-value store. Needs the feature `ledger`.
+    /// Sets the service that the cluster runs, which a ledger needs in order to execute each batch
+    /// again. The default is the key-value store. This method needs the feature `ledger`.
     pub fn service(self, service: impl Service) -> ClientBuilder {
         self.raw_service(into_raw(service))
     }

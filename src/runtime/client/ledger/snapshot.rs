@@ -16,13 +16,14 @@ use std::path::Path;
 /// What a saved snapshot contains.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
 pub struct SavedSnapshot {
-    /// The checkpoint of its state; 0 if it begins at the genesis.
+    /// The sequence number of the checkpoint whose state the snapshot contains, or 0 if the
+    /// snapshot begins at the cluster's genesis.
     pub checkpoint: Seq,
-    /// Its last batch.
+    /// The sequence number of the snapshot's last batch.
     pub seq: Seq,
-    /// The agreed time of that batch.
+    /// The time that the replicas agreed on for the last batch.
     pub time: Timestamp,
-    /// The latest epoch that it proves.
+    /// The latest epoch for which the snapshot contains a proof.
     pub epoch: Epoch,
     /// The size of the file.
     pub bytes: u64,
@@ -86,7 +87,8 @@ struct SnapshotFile<'a> {
 }
 
 impl SnapshotFile<'_> {
-    /// The file is private, because it has all data of the cluster.
+    /// Creates a file that only its owner can read, because a snapshot contains all the cluster's
+    /// data.
     fn create(path: &Path, header: Header) -> Result<SnapshotFile<'_>, LedgerError> {
         let file =
             require_replaceable(path).and_then(|()| PartialFile::replacing(path, Access::Private));
@@ -106,7 +108,8 @@ impl SnapshotFile<'_> {
     }
 }
 
-/// A mistyped name must not destroy a key or a part of a ledger.
+/// Fails if `path` is a non-empty file other than a snapshot. Otherwise a mistyped name could
+/// overwrite a private key or part of a ledger.
 fn require_replaceable(path: &Path) -> io::Result<()> {
     if path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0)
         && !RecordReader::new(File::open(path)?)

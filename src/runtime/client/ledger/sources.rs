@@ -13,27 +13,30 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Time after which a query no longer occupies its replica, which drops queries that it cannot
-/// answer soon.
+/// After this time, an unanswered query no longer counts against its replica's limit of open
+/// queries. Replicas drop queries that they cannot answer soon, so the answer may never come.
 const OVERDUE: Duration = Duration::from_secs(3);
 
-/// Time for which an overdue response is still welcome.
+/// Time after which we stop waiting for a response altogether. Until then, even an overdue response
+/// is used.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time for which a replica is not asked after it had nothing to give.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Time for which a replica is not asked after a forged record. Later, another one may have its
-/// number.
+/// Time for which a replica is not asked after it sent a forged record. The ban is not permanent,
+/// because a replacement replica may later get the same ID.
 const FORGERY_PAUSE: Duration = Duration::from_secs(60);
 
 /// For how long a replica counts as sending after a part of a large message has arrived.
 const SENDING_FOR: Duration = Duration::from_secs(1);
 
-/// A sender that may be faulty gets this many times as long as a correct one has needed.
+/// The timeout for a single slow sender, which may be faulty, is extended by at most this many
+/// times the `(f + 1)`-th longest response time, which faulty replicas alone cannot inflate.
 const MAX_SPREAD_FACTOR: u32 = 3;
 
-/// The response of one replica. No response is like one without records.
+/// The response of one replica. If the replica did not respond, this holds an empty list of
+/// records.
 pub(super) struct Answer {
     pub(super) from: ReplicaId,
     pub(super) query: LedgerQuery,
@@ -65,7 +68,7 @@ impl Sources {
         current_epoch(&self.client).committee()
     }
 
-    /// The members that may be asked and have fewer open queries than this.
+    /// The members that are not paused and have fewer than `max_open` open queries.
     pub(super) fn available(&self, max_open: usize) -> Vec<ReplicaId> {
         let now = Some(Instant::now());
         let is_ready =
@@ -81,8 +84,8 @@ impl Sources {
         open.filter(|sent| !self.time_left(replica, **sent, OVERDUE).is_zero()).count()
     }
 
-    /// Returns how much longer a query may take at least. An expired timeout starts again while
-    /// large responses of its replica arrive, for a limited time (TR-3).
+    /// Returns the time until a query counts as late. An expired timeout starts again while parts
+    /// of a large response keep arriving from the replica, but only up to a limit (TR-3).
     pub(super) fn time_left(&self, of: ReplicaId, asked: Instant, timeout: Duration) -> Duration {
         let start = match self.sent_at(of) {
             Some(sent) if asked.elapsed() >= timeout => {
@@ -127,8 +130,8 @@ impl Sources {
         });
     }
 
-    /// Waits for the next answer, at most for this time. Fails once a quorum denies the right to
-    /// read.
+    /// Waits up to `wait` for the next answer. Fails once a quorum of replicas says that this
+    /// client may not read the ledger.
     pub(super) async fn next_answer(
         &mut self,
         wait: Duration,
@@ -174,13 +177,15 @@ impl Sources {
         self.client.wrong_answers.lock().contains_key(&replica)
     }
 
-    /// Reads from a quorum. So the client learns the current members, an outage or its revocation.
+    /// Performs a quorum read, through which the client learns the current members. The read fails
+    /// if the cluster is down or the client was revoked.
     pub(super) async fn check_cluster(&self) -> Result<(), LedgerError> {
         self.client.read(clients::query(ClientId(u32::MAX))).await?;
         Ok(())
     }
 
-    /// Orders a request without an effect. Every write acknowledged before has at most its number.
+    /// Sends a request without any effect through consensus, and returns its sequence number. No
+    /// write that was acknowledged before this call has a higher sequence number.
     pub(super) async fn present(&self) -> Result<Seq, LedgerError> {
         Ok(self
             .client
@@ -200,10 +205,11 @@ impl Sources {
     }
 }
 
-/// For how long an arriving response may put off its timeout.
+/// By how much a timeout may be extended while its response is still arriving.
 ///
-/// A faulty replica can trickle a response for ever, so only `W` replicas together can show that
-/// the link is slow: they are all sending now, or their last responses took long.
+/// A faulty replica can trickle a response for ever, so it takes `f + 1` replicas to show that our
+/// link really is slow. Either that many are sending right now, or that many took long for their
+/// last responses.
 fn justified_extension(
     committee: Committee,
     senders: usize,

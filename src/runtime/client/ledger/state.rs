@@ -10,13 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum open queries to one replica. Their responses fit into its outbox for this client.
+/// Maximum open queries to one replica. This many responses still fit into the replica's send queue
+/// for this client.
 const MAX_OPEN: usize = 4;
 
-/// Time without data after which another replica is asked for the same.
+/// If no data arrives for this long, another replica is asked for the same thing.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Time without a part after which a state that `W` replicas no longer have counts as lost.
+/// We give up on a state if `f + 1` replicas say that they have deleted it, and no part of it has
+/// arrived for this long.
 const LOST_AFTER: Duration = Duration::from_secs(3);
 
 /// Maximum wait before a download checks whether it may ask for more.
@@ -33,7 +35,8 @@ pub(super) struct Checkpoint {
 
 /// Applies the proofs of later epochs, and finds the highest stable checkpoint of the latest one.
 ///
-/// Unless the replay has a state, the checkpoint is above the number that it has reached.
+/// If the replay has no state, it needs a checkpoint to continue from, so only one beyond its
+/// current sequence number is returned.
 pub(super) async fn find_checkpoint(
     sources: &mut Sources,
     replay: &mut Replay,
@@ -81,7 +84,8 @@ async fn ask_for_checkpoints(
             continue;
         };
 
-        // Another replica may have been quicker with the first proofs. The rest is still useful.
+        // This may answer an earlier query, and we may have got its first epoch proofs from another
+        // replica since then. We skip those proofs and use the rest.
         let Some(known) = epoch.number().0.checked_sub(after.0) else { continue };
         for record in records.into_iter().skip(known as usize) {
             let seq = match &record {
@@ -136,7 +140,8 @@ pub(super) async fn download(
         progress_at: began,
     };
 
-    // The first query makes a replica keep the state.
+    // A replica retains a state for a client once that client has asked for a part of it. So we ask
+    // all replicas at the start, before they delete this state.
     for to in download.sources.available(usize::MAX) {
         download.send(to, Path::root());
     }
@@ -189,7 +194,8 @@ impl Download<'_> {
         self.open.retain(|query| !self.sources.time_left(query.to, query.sent, PATIENCE).is_zero());
         let Some(tree) = self.replay.download() else { return };
 
-        // A replica with a late query is left alone, until that is answered or overdue.
+        // A replica that is late with an answer gets no new queries until it answers, or until
+        // `Sources` writes the query off as overdue.
         let mut candidates = self.sources.available(usize::MAX);
         candidates.retain(|id| self.sources.open_at(*id) <= self.open_at(*id));
         let in_turn = self.shares.in_turn(candidates);
@@ -215,7 +221,8 @@ impl Download<'_> {
         self.open.push(OpenQuery { to, path, sent: Instant::now() });
     }
 
-    /// Handles an answer if one arrives soon. The replicas that we wait for share that time (TR-5).
+    /// Handles an answer if one arrives soon. The waiting time is charged to the replicas that we
+    /// are waiting for, so that a slow replica is asked less often (TR-5).
     async fn take_next_answer(&mut self) -> Result<(), LedgerError> {
         let began = Instant::now();
         let members = self.sources.committee();
@@ -235,7 +242,8 @@ impl Download<'_> {
         self.open.retain(|query| query.to != from || query.path != path);
         match response {
             LedgerResponse::Records(mut records) => match records.0.pop() {
-                // Further records would only be padding, for which this client has paid.
+                // A correct replica sends exactly one record. Any more would only waste this
+                // client's bandwidth and CPU time, so we treat them as misbehaviour.
                 Some(LedgerRecord::Part(_, part)) if records.is_empty() => {
                     return self.on_part(from, &path, &part);
                 }
@@ -257,7 +265,7 @@ impl Download<'_> {
                     self.cuts.on_part(tree, self.sources.committee(), from, path, part);
                 }
             }
-            // Other replicas were faster.
+            // We no longer need this part, because another replica sent it first.
             Err(LedgerError::Invalid(ReplayError::Part(_, PartError::Unrequested))) => {}
             Err(LedgerError::Invalid(ReplayError::Part(..))) => self.sources.distrust(from),
             Err(error) => return Err(error),
@@ -265,7 +273,7 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Verifies and saves what is still missing of a part.
+    /// Verifies and saves those pieces of a received part that we don't have yet.
     fn add_part(&mut self, path: &Path, part: &Part) -> Result<(), LedgerError> {
         let Some(tree) = self.replay.download() else { return Ok(()) };
         let missing = tree

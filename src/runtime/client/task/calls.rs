@@ -1,4 +1,4 @@
-//! The way of a call: from its caller to the session, and back with the outcome.
+//! Passes each call from its caller to the session, and returns the outcome to the caller.
 
 use super::{ClientTask, Submission};
 use crate::bundling::Bundler;
@@ -19,12 +19,13 @@ pub(super) struct Waiting {
 /// The calls that have no outcome yet.
 pub(super) struct Calls {
     pub(super) waiting: VecDeque<Waiting>,
-    /// One for each lane: a lease renewal must not share a request with data that is held back
-    /// (SC-4).
+    /// A bundler combines the operations of several callers into one request. Each lane (control or
+    /// data) has its own, because the primary may hold back a rate-limited client's data, and a
+    /// lease renewal in the same request would be delayed with it (SC-4).
     pub(super) bundlers: [Bundler; Lane::ALL.len()],
     /// The callers of each request that the session has accepted.
     pub(super) in_progress: BTreeMap<Ticket, Pending>,
-    /// The tickets in progress that came from a bundler, and when they did.
+    /// For each request in progress that came from a bundler: its lane, and when it was submitted.
     bundles: BTreeMap<Ticket, (Lane, Instant)>,
     /// When the bundlers were last asked for a bundle.
     last_bundling: Instant,
@@ -149,8 +150,9 @@ impl ClientTask {
     pub(super) fn on_outcome(&mut self, ticket: Ticket, outcome: TicketOutcome) {
         self.on_limit_checked(ticket, &outcome);
 
-        // The session would keep asking, and the open number would fill its window. Nobody waits
-        // for a later outcome here.
+        // The caller gets an error now, so nobody waits for a later outcome. Unless we abandon the
+        // request, the session would keep resending it, and the request would keep occupying the
+        // session's limited window of open requests.
         if matches!(outcome, TicketOutcome::Unknown { .. }) {
             self.session.abandon(self.clock.now(), ticket);
         }

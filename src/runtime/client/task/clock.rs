@@ -3,13 +3,15 @@
 use quorate_core::types::{Instant, Span};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Maximum difference between the clocks that does not count as sleep, in milliseconds.
+/// If the wall clock moves against the monotonic clock by more than this many milliseconds, we
+/// assume that the machine was suspended.
 const MAX_CLOCK_DRIFT_MS: u128 = 5_000;
 
 /// Converts between tokio's time and that of the session, which counts from the client's start.
 pub(super) struct Clock {
     began: tokio::time::Instant,
-    /// How far the wall clock was ahead of this one after the last sleep, in milliseconds.
+    /// How far the wall clock was ahead of this monotonic clock at the start or after the last
+    /// detected suspension, in milliseconds.
     offset: i128,
 }
 
@@ -31,8 +33,8 @@ impl Clock {
         self.began.checked_add(Duration::from_micros(instant.0))
     }
 
-    /// Whether this clock has stood still since the last call, as it does while the machine sleeps.
-    /// Only the wall clock shows that.
+    /// Whether the machine seems to have been suspended since the last call. The monotonic clock
+    /// stands still during a suspension, so we detect one by comparing it with the wall clock.
     pub(super) fn has_slept(&mut self) -> bool {
         let offset = offset_from_wall_clock(self.began);
         let has_slept = offset.abs_diff(self.offset) > MAX_CLOCK_DRIFT_MS;

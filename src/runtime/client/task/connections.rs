@@ -59,10 +59,11 @@ impl Connections {
             .collect()
     }
 
-    /// The error if a quorum refuses this client's key. Other refusals may pass, or come from
-    /// outsiders.
+    /// Returns an error if a quorum of members refuses this client's key. Other refusals don't
+    /// count, because they may be temporary or come from replicas that are not members.
     pub(super) fn revocation(&self, committee: Committee) -> Option<Error> {
-        // Before the first connection, the known members may have been replaced.
+        // Before the first connection, our list of members may be out of date. So we ignore the
+        // refusals as long as the other replicas could still form a quorum.
         if !self.was_connected() && self.is_quorum_left(committee) {
             return None;
         }
@@ -81,7 +82,7 @@ impl Connections {
         left >= committee.quorum()
     }
 
-    /// The replicas without a connection, if the connected members are no quorum.
+    /// Returns the disconnected replicas if too few members are connected to form a quorum.
     pub(super) fn missing_quorum(&self, committee: Committee) -> Option<DisconnectedReplicas> {
         let members = committee.replicas().filter_map(|member| self.peers.to(member));
         let connected = members.filter(|peer| peer.state() == ConnectionState::Connected).count();

@@ -38,10 +38,11 @@ impl ClientTask {
         Error::Unknown { declined, missing: self.connections.missing() }
     }
 
-    /// Returns whether the client never had a connection. If so, discards all queued messages.
+    /// Returns whether the client has never had a connection. If so, this discards all queued
+    /// messages.
     ///
-    /// A caller can then rely on the error that nothing was sent, also when a connection opens
-    /// later. The session repeats the requests whose callers still wait.
+    /// Otherwise a connection that opens later could deliver a request whose caller was told that
+    /// nothing was sent. The session will resend the requests whose callers are still waiting.
     fn discard_if_never_connected(&mut self) -> bool {
         if !self.connections.was_connected() {
             drop(self.session.take_outgoing());
@@ -52,7 +53,8 @@ impl ClientTask {
         !self.connections.was_connected()
     }
 
-    /// Watches have no deadline, and replicas send a revoked client nothing.
+    /// Fails all watches if the client was revoked. They would otherwise wait for ever, because a
+    /// watch has no deadline, and replicas send nothing to a revoked client.
     pub(super) fn end_watches_if_revoked(&mut self) {
         if !self.subscriptions.is_empty()
             && let Some(error) = self.revocation()
@@ -69,11 +71,12 @@ impl ClientTask {
         self.revocation().unwrap_or_else(|| Error::NotSent { missing: self.connections.missing() })
     }
 
-    /// Fails all requests at once if a quorum refuses this client, and no other quorum is left.
+    /// Fails all requests at once if a quorum refuses this client, and the remaining replicas could
+    /// not form a quorum.
     ///
-    /// Fewer replicas may be behind or faulty. The connections also lead to replicas that were
-    /// replaced, so the first attempt of each connection must have ended: one member is enough to
-    /// learn the others.
+    /// Fewer refusals prove nothing, because those replicas may be lagging or faulty. We also wait
+    /// until every connection has finished its first attempt. The refusals may come from replicas
+    /// that were replaced, and reaching one current member is enough to learn of the others.
     pub(super) fn check_refusals(&mut self) {
         let reasons = self.connections.refusals();
         let quorum = self.session.epoch().committee().quorum();

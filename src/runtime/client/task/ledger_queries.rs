@@ -7,7 +7,8 @@ use quorate_net::PeerConnections;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
-/// The open queries. Their callers limit them, and give up after a timeout.
+/// The ledger queries that await a response. This type needs no limit or timer, because the callers
+/// bound the number of queries, and give up after a timeout.
 #[derive(Default)]
 pub(super) struct LedgerQueries {
     open: BTreeMap<(ReplicaId, Nonce), oneshot::Sender<LedgerResponse>>,

@@ -1,6 +1,7 @@
 //! Notices replicas that give wrong answers, so that their operators can be told.
 //!
-//! The session outvotes them, so no result depends on this.
+//! Correctness does not depend on this module, because the session only accepts an answer on which
+//! enough replicas agree.
 
 use super::ClientTask;
 use super::receive::Oversized;
@@ -26,18 +27,20 @@ pub(crate) struct Conduct {
     pub(crate) offences: watch::Sender<Offences>,
     pub(super) abuse: AbuseDetector,
     pub(super) oversized: Option<Oversized>,
-    /// The number in the last reply of each replica.
+    /// The request number in the last reply from each replica.
     pub(super) last_replies: BTreeMap<ReplicaId, RequestNumber>,
-    /// The highest number in any reply, also a tentative one.
+    /// The highest request number in any reply, including tentative replies.
     pub(super) last_answered: Option<RequestNumber>,
 }
 
 impl ClientTask {
-    /// Waits briefly for the answers that were not needed. A command that exits after one request
-    /// would otherwise miss a liar who answers last.
+    /// Waits briefly for the replicas that had not answered yet when the last request completed.
+    /// Otherwise a program that exits after one request would never notice a liar that answers
+    /// last.
     pub(super) async fn await_late_answers(&mut self, frames: &mut mpsc::Receiver<ReceivedFrame>) {
         let deadline = tokio::time::Instant::now() + MAX_LATE_WAIT;
-        // The timeout alone would not end a flood of frames.
+        // `timeout_at` does not fire while a frame is ready, so we also check the deadline here.
+        // Otherwise a flood of frames could keep this loop running.
         while self.expects_late_answer() && tokio::time::Instant::now() < deadline {
             let Ok(Some(frame)) = tokio::time::timeout_at(deadline, frames.recv()).await else {
                 break;
@@ -47,7 +50,7 @@ impl ClientTask {
         self.report_wrong_answers();
     }
 
-    /// Whether a member that is not down has not answered the last operation or quorum read.
+    /// Whether some reachable member has yet to answer the last operation or quorum read.
     fn expects_late_answer(&self) -> bool {
         let last = self.conduct.last_answered.as_ref();
         self.session.epoch().committee().replicas().any(|id| {

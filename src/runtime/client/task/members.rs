@@ -12,12 +12,14 @@ use std::sync::Arc;
 
 /// The members that the client knows.
 pub(crate) struct Membership {
-    /// The followed epoch, shared with the client.
+    /// The latest epoch that the client has verified, shared with the client's handles. An epoch is
+    /// a period with a fixed membership.
     pub(crate) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     /// Where the proofs of new epochs are saved.
     pub(crate) cluster_file: Option<FileFollower>,
     followed: Epoch,
-    /// Whether the members of the followed epoch have ever confirmed it.
+    /// Whether a quorum of the followed epoch's members has ever confirmed that the epoch is
+    /// current.
     is_confirmed: bool,
     /// The last read by which an idle client has asked for the current members.
     check: Option<Ticket>,
@@ -36,8 +38,8 @@ impl Membership {
 }
 
 impl ClientTask {
-    /// Connects to the members of a new epoch, and saves its proof once they have confirmed it
-    /// (EP-14).
+    /// Connects to the members of a new epoch. Once a quorum of them has confirmed that the epoch
+    /// is current (EP-14), this also saves the epoch's proof in the cluster file.
     pub(super) fn follow_members(&mut self) {
         let epoch = self.session.epoch();
         let is_new = epoch.number() != self.members.followed;
@@ -65,8 +67,9 @@ impl ClientTask {
         }
     }
 
-    /// Sends a read whose answers name the current epoch, if a member may have left or moved.
-    /// Otherwise an idle client would lose the cluster when all replicas are replaced.
+    /// If a member is unreachable, it may have left or moved, so this sends a read whose answers
+    /// name the current epoch. Otherwise an idle client would no longer find the cluster after all
+    /// its replicas had been replaced.
     pub(super) fn check_members(&mut self) {
         let now = self.clock.now();
         if let Some(previous) = self.members.check.take() {

@@ -55,7 +55,8 @@ use tokio::sync::{mpsc, oneshot};
 /// Interval at which a client with open requests looks at the state of its connections.
 const CONNECTION_CHECK: Span = Span::milliseconds(50);
 
-/// Interval at which an idle client asks for the current members while one of them is disconnected.
+/// While a member is disconnected, an idle client asks for the current membership at this interval,
+/// in case that member was replaced.
 const MEMBER_CHECK: Duration = Duration::from_secs(5);
 
 /// Maximum commands or frames handled before other events get a turn.
@@ -68,8 +69,8 @@ pub(super) struct Submission {
     pub(super) reply: ReplyTo<Vec<Done>>,
 }
 
-/// What the task receives. Data has its own channel, so that a backlog of it blocks nothing else
-/// (LI-6).
+/// The channels from which the task receives. Ordinary operations have their own channel, `data`,
+/// so that a backlog of writes cannot delay lease renewals and other commands (LI-6).
 pub(super) struct Channels {
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) data: mpsc::Receiver<Submission>,
@@ -78,7 +79,8 @@ pub(super) struct Channels {
 
 /// A message from a [`Client`](super::Client) to its task.
 pub(super) enum Command {
-    /// Operations of the control lane.
+    /// Operations of the control lane: administrative commands, and tiny operations such as lease
+    /// renewals.
     Submit(Submission),
     Call {
         call: Call,
@@ -131,8 +133,8 @@ impl ClientTask {
         }
     }
 
-    /// Starts the task. This is not `async` and never inlined, so the task is compiled with this
-    /// crate's optimisation, and not with that of the caller.
+    /// Starts the task. This function is neither `async` nor inlined, so that the task's code is
+    /// compiled at this crate's optimisation level, and not at that of the calling crate.
     #[inline(never)]
     pub(super) fn spawn(self, channels: Channels) {
         tokio::spawn(self.run(channels));
@@ -176,7 +178,8 @@ impl ClientTask {
         }
     }
 
-    /// Handles a command. A reply fails only if its caller no longer waits, so that is ignored.
+    /// Handles a command. Sending a reply fails only if the caller no longer waits, so such errors
+    /// are ignored.
     async fn on_command(
         &mut self,
         command: Command,
@@ -244,7 +247,8 @@ impl ClientTask {
         [self.session.next_deadline(), calls, connection_check].into_iter().flatten().min()
     }
 
-    /// Tells the session which replicas are sending large messages (TR-3).
+    /// Tells the session which replicas are in the middle of sending a large message, so that it
+    /// can extend the timeouts for their responses (TR-3).
     fn note_arrivals(&mut self) {
         self.connections.peers.for_each(|peer| {
             if let Some(at) = peer.sent_at() {
@@ -265,7 +269,8 @@ impl ClientTask {
         self.session.set_primary_down(self.clock.now(), is_primary_down);
         self.submit_waiting();
 
-        // A finished bundle makes room for the next one.
+        // A finished request makes room in the session for a waiting one, so we submit again after
+        // each round of outcomes.
         loop {
             let outcomes = self.session.take_outcomes();
             if outcomes.is_empty() {
@@ -281,8 +286,8 @@ impl ClientTask {
         }
     }
 
-    /// Tells the session if the machine has slept. The members may have changed meanwhile, and the
-    /// previous ones may have turned faulty.
+    /// Tells the session if the machine was suspended, so that it confirms the membership again.
+    /// The members may have been replaced meanwhile, and former members cannot be trusted.
     fn notice_sleep(&mut self) {
         if self.clock.has_slept() {
             self.session.on_clock_stopped();

@@ -1,6 +1,7 @@
-//! Takes the frames of the replicas, any `f` of which may try to exhaust this client (LI-7).
+//! Receives the frames of the replicas. Up to `f` replicas may be faulty, and may try to exhaust
+//! this client's memory or CPU time (LI-7).
 //!
-//! Each step lets through only what the next one can afford:
+//! A frame passes through these steps, each of which bounds the cost of the next:
 //!
 //! 1. The connection reads no frame above the limit of the cluster's parameters.
 //! 2. A response that nobody waits for is dropped after its first bytes.
@@ -22,11 +23,12 @@ use quorate_net::peer_connection::AbuseError;
 use quorate_session::{Ticket, TicketOutcome};
 use std::time::Duration;
 
-/// A frame above the limit, whose sender is not judged yet.
+/// A frame that exceeded the size limit. Its sender is only blamed once we know that our limit is
+/// not out of date.
 pub(super) struct Oversized {
     from: ReplicaId,
     bytes: usize,
-    /// The read that tells whether the limit is current.
+    /// The read that tells whether our epoch, and therefore our size limit, is still current.
     check: Ticket,
 }
 
@@ -35,7 +37,8 @@ impl ClientTask {
         &mut self,
         ReceivedFrame { from, tls_key, frame, reads, .. }: ReceivedFrame,
     ) {
-        // The frame may have waited while the members changed.
+        // The membership may have changed while the frame was queued, so we check that its sender
+        // is still a member.
         if self.session.epoch().member(from).is_none_or(|member| member.identity != tls_key) {
             tracing::debug!(%from, "dropped a message of a replica that has left");
             return;
@@ -61,7 +64,7 @@ impl ClientTask {
     /// Passes a frame to whoever waits for it. Returns the bytes for which its sender is charged.
     fn take_frame(&mut self, now: Instant, from: ReplicaId, frame: &[u8]) -> Result<u64, Offence> {
         let bytes = frame.len() as u64;
-        // The connection has noted it already.
+        // This frame is a heartbeat, which the connection has already processed.
         if ReplicaStanding::decode(frame).is_some() {
             return Ok(bytes);
         }
@@ -108,9 +111,9 @@ impl ClientTask {
         }
     }
 
-    /// Asks for the current epoch before it blames the sender of an oversized frame: the
-    /// administrators may have raised the limit. The frame has ended its connection, which waits
-    /// longer before each new attempt.
+    /// Asks for the current epoch before blaming the sender of an oversized frame, because the
+    /// administrators may have raised the size limit in a later epoch. Meanwhile the sender can do
+    /// little harm: the frame has closed its connection, which reconnects with a growing backoff.
     fn check_limit(&mut self, now: Instant, from: ReplicaId, bytes: usize) {
         if self.conduct.oversized.is_none() {
             self.conduct.oversized =

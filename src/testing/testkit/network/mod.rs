@@ -1,7 +1,8 @@
 //! A network that a test can delay and partition.
 //!
 //! Each replica and client gets its own copy of the cluster file, in which each replica's address
-//! is that of a TCP relay. So a relay knows who calls, although it sees only encrypted bytes.
+//! is that of a dedicated TCP relay. Every relay thus serves one known pair of caller and replica,
+//! and does not need to understand the encrypted traffic.
 
 mod relay;
 
@@ -17,8 +18,8 @@ use std::time::Duration;
 use std::{fs, io};
 use tokio::runtime::{self, Runtime};
 
-/// The directory with the configurations that lead through the relays. It lies beside the original
-/// one, so their relative paths stay valid.
+/// The name of the directory for the configuration files that route through the relays. It is a
+/// sibling of the original configuration directory, so relative paths in the files stay valid.
 pub const RELAYED: &str = "relayed";
 
 /// One end of a link. A plain number converts to a replica.
@@ -27,7 +28,7 @@ pub const RELAYED: &str = "relayed";
 pub enum Site {
     /// The replica with this number.
     Replica(u16),
-    /// The client with this number, however often it is connected.
+    /// The client with this number, including all connected instances of it.
     Client(usize),
 }
 
@@ -39,7 +40,7 @@ impl From<u16> for Site {
 
 /// The links between each two replicas, and between each client and each replica.
 ///
-/// Select some links, and then change them. Changes add up, until the links are healed.
+/// Select some links, and then apply a fault to them. Faults accumulate until you heal the links.
 ///
 /// ```no_run
 /// # use quorate_testkit::{Network, Site};
@@ -53,9 +54,9 @@ impl From<u16> for Site {
 /// ```
 ///
 /// # Panics
-/// If a selection names a replica or a client that does not exist, or has no link.
+/// If a selection names a replica or a client that does not exist, or contains no link.
 pub struct Network {
-    /// By the caller and the called replica.
+    /// The relays, keyed by the site that opens connections and the replica that it connects to.
     relays: BTreeMap<(Site, Site), Arc<Relay>>,
     /// The relays have their own thread, so that they work while the test blocks.
     runtime: Option<Runtime>,
@@ -95,7 +96,8 @@ impl Network {
         self.select(|one, _| sites.contains(one))
     }
 
-    /// Selects the links between two groups. Whoever is in neither group still reaches both.
+    /// Selects the links between two groups. A replica or client that is in neither group keeps its
+    /// links to both.
     #[track_caller]
     pub fn between(
         &self,
@@ -161,7 +163,8 @@ impl Network {
         Ok(network)
     }
 
-    /// Those of these replicas that reach a quorum of each other.
+    /// Returns the largest subset of `replicas` in which each replica can reach a quorum of that
+    /// subset, counting itself.
     pub fn in_quorum(&self, mut replicas: Vec<u16>, quorum: usize) -> Vec<u16> {
         let reaches = |from: u16, to: u16| {
             let link = self.relays.get(&(from.into(), to.into())).map(|relay| relay.condition());
@@ -179,13 +182,14 @@ impl Network {
 
     /// The links that have a fault, each with its two ends.
     pub fn faults(&self) -> impl Iterator<Item = ([Site; 2], Condition)> {
-        // Two replicas call each other, and both relays have the same condition.
+        // A link between two replicas has one relay for each side that opens connections. Both
+        // relays have the same condition, so we report only one of them.
         let once = self.relays.iter().filter(|((from, to), _)| to < from);
         let links = once.map(|((from, to), relay)| ([*to, *from], relay.condition()));
         links.filter(|(_, condition)| *condition != Condition::default())
     }
 
-    /// Closes the connections to a replica, and leads new ones to another address.
+    /// Closes the connections to a replica, and routes new connections to another address.
     pub fn redirect(&self, replica: u16, target: SocketAddr) {
         for (_, relay) in self.relays.iter().filter(|((_, to), _)| *to == replica.into()) {
             relay.redirect(target);
@@ -195,7 +199,8 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // A runtime's own `drop` waits, which panics inside the test's runtime.
+        // Dropping a runtime blocks until its threads stop, and Tokio panics if that happens inside
+        // the test's own runtime.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
@@ -203,13 +208,14 @@ impl Drop for Network {
 }
 
 impl Links<'_> {
-    /// Lets nothing pass. As in a real partition, nobody sees an error, and whatever was sent on a
-    /// connection that survives arrives after [`Links::heal`].
+    /// Stops all traffic on these links. As in a real partition, neither end sees an error. If a
+    /// connection survives, the data that was sent on it arrives after [`Links::heal`].
     pub fn partition(&self) {
         self.change(|condition| condition.is_partitioned = true);
     }
 
-    /// Closes all connections, also new ones. Both ends notice that immediately.
+    /// Closes all connections on these links, and closes new ones as soon as they open. Unlike with
+    /// a partition, both ends notice immediately.
     pub fn disconnect(&self) {
         self.change(|condition| condition.is_disconnected = true);
     }

@@ -1,4 +1,5 @@
-//! Carries the connections of one caller to one replica, under the condition of their link.
+//! A TCP relay that carries the connections from one replica or client to one replica, and applies
+//! the faults that the test has set for their link.
 
 use super::Condition;
 use std::io;
@@ -14,10 +15,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 const PACKET_BYTES: usize = 16 << 10;
 
-/// Packets travel together, so that a delay hardly limits the throughput.
+/// Maximum packets in flight in one direction. Many packets wait out their delay at the same time,
+/// so a delay hardly limits the throughput.
 const PACKETS_IN_FLIGHT: usize = 256;
 
-/// A limited link carries the bytes of this time in one packet, so that they flow evenly.
+/// On a rate-limited link, a packet holds at most the bytes that the rate allows in this time, so
+/// that data flows evenly instead of in bursts.
 const PACKET_TIME: Duration = Duration::from_millis(50);
 
 /// The pause after a failed `accept`, e.g. for lack of file descriptors.
@@ -32,7 +35,8 @@ pub(super) struct Relay {
 struct Route {
     target: SocketAddr,
     condition: Condition,
-    /// Connections end when this changes. They could miss a condition that is healed right away.
+    /// Open connections close when this counter changes. If they watched `is_disconnected` instead,
+    /// they could miss a disconnection that is healed right away.
     resets: u64,
 }
 
@@ -100,7 +104,8 @@ impl Relay {
         let (sent, outbound) = mpsc::channel(PACKETS_IN_FLIGHT);
         let sending = self.send(from_caller, sent);
         tokio::pin!(sending);
-        // During a partition, callers give up and call again. Those attempts must not pile up.
+        // During a partition, callers time out and connect again. We drop a connection as soon as
+        // its caller closes it, so that abandoned attempts don't pile up until the link heals.
         tokio::select! {
             biased;
             () = self.wait_until_passable() => {}
@@ -133,7 +138,7 @@ impl Relay {
                 }
                 let bytes = rest[..size].to_vec();
                 rest = &rest[size..];
-                // The receiver lives as long as this sender.
+                // Sending cannot fail, because the receiver lives as long as this sender.
                 let _ = packets.send(Packet { bytes, arrives_at: Instant::now() + delay }).await;
             }
         }
@@ -141,15 +146,18 @@ impl Relay {
 
     async fn deliver(&self, mut packets: mpsc::Receiver<Packet>, mut to: WriteHalf<'_>) {
         while let Some(Packet { bytes, arrives_at }) = packets.recv().await {
-            // Even a timer that is due may wait for the next millisecond.
+            // We skip the timer if the packet is already due, because even an expired timer may
+            // wait for the next millisecond tick.
             if arrives_at > Instant::now() {
                 sleep_until(arrives_at).await;
             }
             self.wait_until_passable().await;
-            // If that end is gone, the other direction ends the connection.
+            // We ignore write errors. If the receiving end is gone, the task for the opposite
+            // direction will notice that and close the connection.
             let _ = to.write_all(&bytes).await;
         }
-        // Not even the end of a connection crosses a partition.
+        // Returning closes the connection, which the other end must not notice during a partition.
+        // So we wait until the link is healed.
         self.wait_until_passable().await;
     }
 
