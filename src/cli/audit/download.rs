@@ -18,7 +18,8 @@ const MIN_BANDWIDTH: Size = Size(1 << 20);
 
 #[derive(Args)]
 pub struct Bandwidth {
-    /// Download a state at up to this size per second; more takes CPU time from other clients
+    /// Maximum bytes per second when downloading the cluster's state; a higher rate leaves the
+    /// replicas less CPU time for other clients
     #[arg(long, value_name = "SIZE", value_parser = parse_bandwidth)]
     #[arg(default_value_t = Size(Pace::default().bytes_per_second))]
     max_bandwidth: Size,

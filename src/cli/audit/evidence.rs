@@ -61,8 +61,9 @@ Exits with 4 if verification fails.")]
     },
     /// Make your own replica stop reporting evidence, or its past divergence
     ///
-    /// Renames the record's file in the data directory. Run it on the replica's host, with the
-    /// replica's configuration, after the cause is repaired. The replica may be running.
+    /// Once you have repaired the cause, run this command on the replica's host, with the replica's
+    /// configuration. The command only renames the record's file in the data directory, and the
+    /// replica can keep running.
     #[command(after_help = "Examples:
   quorate evidence dismiss --against 1 --config /etc/quorate/config/replica.toml
   quorate evidence dismiss --divergence --config /etc/quorate/config/replica.toml
@@ -72,7 +73,8 @@ Exits with 1 if there is no such record, or if the evidence is of the current ep
         /// Dismiss the evidence against this replica
         #[arg(long, value_name = "ID", required_unless_present = "divergence")]
         against: Option<u16>,
-        /// Dismiss that the state of your replica has differed from the certified one
+        /// Dismiss the record that your replica's state once differed from the state that a quorum
+        /// signed
         #[arg(long, conflicts_with = "against")]
         divergence: bool,
     },

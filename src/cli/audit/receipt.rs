@@ -31,6 +31,9 @@ Say what you want to know with --question, for example:
 ";
 
 /// Verify receipts offline
+///
+/// A receipt is a file, signed by the replicas, that proves an operation and its result to a third
+/// party. To get one, pass --receipt to a command such as 'quorate put' or 'quorate history'.
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate receipt verify fee.receipt --cluster cluster.toml --cluster-id $ID \\
@@ -38,9 +41,12 @@ Say what you want to know with --question, for example:
 pub enum Command {
     /// Check that a receipt answers your question
     ///
-    /// Needs only the cluster file and the cluster id, and contacts no replica. You choose the
-    /// question, because a genuine receipt may prove something else than its sender claims. The
-    /// first line of the output is the answer, and what remains unproven follows below it.
+    /// Needs only the cluster file and the cluster id, and contacts no replica. Use --question to
+    /// say what you want to know, because even a genuine receipt may not prove what its sender
+    /// claims. The first line of the output is the answer, and the output also says what remains
+    /// unproven.
+    ///
+    /// Where an option below ends with names in parentheses, it applies to those questions.
     Verify(Verify),
 }
 
@@ -67,9 +73,9 @@ pub struct Verify {
     file: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
-    /// The cluster file of a cluster that was restored from this one, to refuse what that restore
-    /// has undone. Get it from the parties, never from the receipt's sender [default: from the
-    /// configuration]
+    /// If the cluster has since been restored from a backup: the new cluster's cluster.toml, so
+    /// that receipts for operations that the restore has undone are refused. Get this file from the
+    /// parties, never from the receipt's sender [default: from the configuration]
     #[arg(long, value_name = "FILE")]
     restored: Option<PathBuf>,
     #[command(flatten, next_help_heading = "The question")]

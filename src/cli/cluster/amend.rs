@@ -15,7 +15,7 @@ use std::ffi::OsString;
 
 #[derive(Args)]
 pub struct DeleteKeys {
-    /// Up to 32 keys; \xNN is any byte
+    /// Up to 32 keys; write \xNN for an arbitrary byte
     #[arg(value_name = "KEY", required = true, value_parser = parse_escaped)]
     keys: Vec<Blob>,
     #[command(flatten)]
@@ -26,7 +26,7 @@ pub struct DeleteKeys {
 pub struct ReassignKeys {
     #[command(flatten)]
     target: DeleteKeys,
-    /// The party that gets the keys; it must be among the approvers
+    /// The party that will own the keys; this party must approve the proposal
     #[arg(long, value_name = "PARTY")]
     to: Name,
     /// The value that each key gets, or - to read it from standard input; every client can read it

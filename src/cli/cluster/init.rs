@@ -21,8 +21,8 @@ use std::slice;
 /// under the party's name. The client in config/client-0.toml has all rights, and belongs to no
 /// party.
 ///
-/// The command never overwrites a file. Because this machine gets every private key, use 'quorate
-/// party' for production.
+/// The command never overwrites a file. Do not use such a cluster in production, because this
+/// machine holds every private key; use 'quorate party' instead.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate init --dir demo
@@ -71,8 +71,8 @@ fn parse_first_parameter(text: &str) -> Result<Assignment, String> {
 
 #[derive(Args)]
 pub struct Trial {
-    /// Number of replicas; the cluster tolerates (N-1)/3 faulty ones, rounded down. At most ten
-    /// belong to parties
+    /// Number of replicas; the cluster tolerates (N-1)/3 faulty ones, rounded down. At most ten of
+    /// the replicas belong to parties
     #[arg(long, value_name = "N", default_value_t = 4,
           value_parser = clap::value_parser!(u16).range(4..=100))]
     replicas: u16,

@@ -28,10 +28,11 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate member list")]
     List,
-    /// Create a new replica's private keys and configuration, and its public request
+    /// Create a new replica's private keys, configuration and request file
     ///
-    /// Run this on the host of the new replica. It writes replica-N.member to the current
-    /// directory.
+    /// Run this on the host of the new replica. The command writes the request file
+    /// replica-N.member, which has the replica's public keys, to the current directory. Pass that
+    /// file to 'quorate member add' or 'quorate member replace'.
     #[command(after_help = "Examples:
   quorate member new --id 4 --address db5:7100 --cluster cluster.toml --dir /etc/quorate")]
     New(New),
@@ -61,14 +62,15 @@ pub enum Command {
     },
     /// Propose to change the address of a member
     ///
-    /// Run this while the replica is still at its old address. Move it once the next epoch has
-    /// started.
+    /// Run this while the replica is still at its old address. Move the replica only after the
+    /// proposal has been executed and the cluster has started its next epoch, when
+    /// 'quorate member list' shows the new address.
     #[command(after_help = "Examples:
   quorate member move 2 --address db6:7100 --admin-key keys/admin.key")]
     Move {
         /// ID of the member
         id: u16,
-        /// New address for replicas and clients, as host:port
+        /// New address at which other replicas and clients will reach the replica, as host:port
         #[arg(long)]
         address: String,
         #[command(flatten)]
@@ -76,15 +78,20 @@ pub enum Command {
     },
     /// Propose that all replicas replace their voting keys
     ///
-    /// Do this about twice a year, while all replicas are running. Replicas get new keys whenever
-    /// the cluster changes, so the proposal changes the parameter recovery_spacing by a millisecond.
+    /// Voting keys, with which replicas sign their consensus messages, do not expire by themselves,
+    /// so keys that were stolen at different times could add up. Renew them about twice a year,
+    /// while all replicas are running.
+    ///
+    /// Replicas create new voting keys whenever the members or parameters change. To trigger this,
+    /// the proposal changes the parameter recovery_spacing by one millisecond.
     #[command(after_help = "Examples:
   quorate member renew-keys --admin-key keys/admin.key")]
     RenewKeys(Proposing),
     /// Check that a replica computes the same state as the others, e.g. after its upgrade
     ///
-    /// Sends requests that change no data, until the cluster reaches its next checkpoint. Succeeds
-    /// if the replica has computed that state itself, and has not diverged. It waits for five
+    /// Sends requests that change no data, until the cluster reaches its next checkpoint. The check
+    /// succeeds if the replica has computed the state at that checkpoint itself, instead of
+    /// fetching it, and has not diverged from the other replicas. The command waits for up to five
     /// minutes, unless you pass --timeout.
     #[command(after_help = "Examples:
   quorate member verify 2
@@ -109,10 +116,10 @@ pub struct New {
     /// The cluster file, cluster.toml
     #[arg(long, value_name = "FILE")]
     cluster: PathBuf,
-    /// ID of the new replica; must not be used by a current member
+    /// ID of the new replica; must not be the ID of a current member or of a founding replica
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..128))]
     id: u16,
-    /// Address for replicas and clients, as host:port
+    /// Address at which other replicas and clients reach this replica, as host:port
     #[arg(long)]
     address: String,
     /// Admin port for metrics and health checks, on loopback only
@@ -126,10 +133,10 @@ pub struct New {
 
 #[derive(Args)]
 pub struct Add {
-    /// The new replica's request, from 'quorate member new'
+    /// The new replica's request file, from 'quorate member new'
     file: PathBuf,
-    /// Name of the new replica; a party's replica has the party's name [default: that of the member
-    /// it replaces, unless its party was removed; or replica-ID]
+    /// Name of the new replica; a party's replica has the party's name [default: the name of the
+    /// replaced member, or replica-ID if no member is replaced or its party was removed]
     #[arg(long)]
     name: Option<Name>,
     #[command(flatten)]

@@ -17,8 +17,9 @@ pub enum Command {
     Show,
     /// Propose to change parameters of the running cluster
     ///
-    /// They apply from the next epoch on. 'quorate config show' lists their names and current
-    /// values.
+    /// Parameters are the settings that all replicas must agree on, and 'quorate config show' lists
+    /// their names and current values. Once the proposal is executed, the replicas switch to the
+    /// new values together by starting a new epoch, which usually takes seconds.
     #[command(after_help = "Examples:
   quorate config set data_bytes=8GiB time_tolerance=20s --admin-key keys/admin.key")]
     Set {

@@ -18,21 +18,26 @@ use std::path::PathBuf;
 
 /// List, set or lift the policies that protect prefixes
 ///
-/// A policy binds every client, also one with all rights.
+/// A policy restricts how the keys under a prefix can change, so that no single party (an
+/// organisation that takes part in the cluster) can tamper with shared records. It applies to every
+/// client, even to one with all rights.
 #[derive(Subcommand)]
 pub enum Command {
     /// List all policies
     #[command(after_help = "Examples:
   quorate policy list")]
     List,
-    /// Propose a policy for an empty prefix, other parties for a consent policy, or other code for a program
+    /// Propose a policy for an empty prefix, or a change to a consent policy or a program
     ///
-    /// The same proposal lets the own client of each party in --parties read and write the prefix.
-    /// Policies cannot overlap, and protected keys cannot have a lease. A consent policy is
-    /// replaced only if the approvals include its own consent.
+    /// For each party in --parties, the proposal also gives the client that has the party's name
+    /// the right to read and write the prefix. Policies cannot overlap, and protected keys cannot
+    /// have a lease.
     ///
-    /// For a program, this command checks the module and uploads it. The last approval installs it,
-    /// or replaces the previous one, in the same step.
+    /// To replace a consent policy, the approvers of the proposal must include as many of the
+    /// policy's parties as a change of its keys would need.
+    ///
+    /// For a program, this command checks the module and uploads it. As soon as the proposal has
+    /// enough approvals, the module is installed, replacing any previous one.
     #[command(after_help = "Examples:
   quorate policy set audit/ write-once --admin-key keys/admin.key
   quorate policy set names/ owned --parties acme,bolt --admin-key keys/admin.key
@@ -42,12 +47,12 @@ pub enum Command {
     Set(Set),
     /// Propose to stop a program, and to freeze its keys
     ///
-    /// All calls are then refused, and the keys can only be read. To resume, approve the same or
-    /// other code with 'quorate policy set'.
+    /// All calls are then refused, and the keys can only be read. To resume the program, propose
+    /// the same or a new module with 'quorate policy set'.
     #[command(after_help = "Examples:
   quorate policy pause bank/ --admin-key keys/admin.key")]
     Pause {
-        /// The prefix of the program; \xNN is any byte
+        /// The prefix of the program; write \xNN for an arbitrary byte
         #[arg(value_parser = parse_escaped)]
         prefix: Blob,
         #[command(flatten)]
@@ -55,12 +60,13 @@ pub enum Command {
     },
     /// Propose to lift the policy of a prefix
     ///
-    /// A consent policy is lifted only if the approvals include its own consent, and a program only
-    /// if it has no keys.
+    /// To lift a consent policy, the approvers must include as many of the policy's parties as a
+    /// change of its keys would need. A program can be lifted only if there are no keys under its
+    /// prefix.
     #[command(after_help = "Examples:
   quorate policy lift names/ --admin-key keys/admin.key")]
     Lift {
-        /// The prefix; \xNN is any byte
+        /// The prefix; write \xNN for an arbitrary byte
         #[arg(value_parser = parse_escaped)]
         prefix: Blob,
         #[command(flatten)]
@@ -68,15 +74,17 @@ pub enum Command {
     },
     /// Propose to delete keys that are owned or write-once
     ///
-    /// The policy stays, and so do all other keys. Any client with write access can then create
-    /// these keys again: to keep a name from its squatter, reassign it instead.
+    /// The policy stays in force, and other keys are not affected. Any client with write access can
+    /// create the deleted keys again, so to take a name away from a squatter, use
+    /// 'quorate policy reassign-keys' instead.
     #[command(after_help = "Examples:
   quorate policy delete-keys audit/leaked-password --admin-key keys/admin.key")]
     DeleteKeys(DeleteKeys),
     /// Propose to give keys that are owned or write-once to another party
     ///
-    /// The proposal states the value that each key gets. So its holder cannot change that at the
-    /// last moment, and cannot escape by deleting the key.
+    /// The proposal sets the value of the keys as well as their owner. Otherwise, the current owner
+    /// could change a value just before the last approval, and the new owner would appear to have
+    /// written it. Deleting a key does not block the proposal either.
     #[command(after_help = "Examples:
   quorate policy reassign-keys names/acme --to acme --value acme.example --admin-key keys/admin.key")]
     ReassignKeys(ReassignKeys),
@@ -84,7 +92,7 @@ pub enum Command {
 
 #[derive(Args)]
 pub struct Set {
-    /// The prefix; \xNN is any byte
+    /// The prefix; write \xNN for an arbitrary byte
     #[arg(value_parser = parse_escaped)]
     prefix: Blob,
     /// The kind of policy
@@ -100,10 +108,12 @@ pub struct Set {
     /// The WebAssembly module of a program
     #[arg(long, value_name = "FILE", required_if_eq("policy", "program"))]
     code: Option<PathBuf>,
-    /// How many of them must consent [default: all, which gives each of them a veto]
+    /// How many of the parties in --parties must consent to each change [default: all, which gives
+    /// each of them a veto]
     #[arg(long, value_name = "N", requires = "parties")]
     needed: Option<u16>,
-    /// Set only the policy, e.g. because the parties consent with other clients than their own
+    /// Set a consent policy without granting any rights, e.g. because the parties will give their
+    /// consent through other clients
     #[arg(long, requires = "parties")]
     no_rights: bool,
     #[command(flatten)]

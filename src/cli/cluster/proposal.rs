@@ -19,10 +19,12 @@ use std::path::PathBuf;
 /// List, show, approve or withdraw proposals to change the cluster
 ///
 /// The commands 'party', 'member', 'client', 'policy' and 'config set' create proposals, which have
-/// ids such as acme/7. A proposal is executed as soon as enough administrators have approved it. It
-/// becomes stale if something that it depends on is changed first.
+/// ids such as acme/7. Each party has one administrator, who approves proposals with the party's
+/// admin key. A proposal is executed as soon as enough administrators have approved it, by default
+/// 3 of 4. If something that it depends on changes first, the proposal becomes stale, and has to be
+/// made again.
 ///
-/// To approve a change of keys, see 'quorate consent'.
+/// To approve a change to keys in the store, see 'quorate consent'.
 #[derive(Subcommand)]
 pub enum Command {
     /// List the open proposals
@@ -40,15 +42,16 @@ pub enum Command {
     Show {
         #[command(flatten)]
         source: Source,
-        /// Write the proposal with its votes to this file, for an administrator without a
-        /// connection
+        /// Write the proposal and its approvals to this file, so that an administrator can sign it
+        /// offline
         #[arg(long, value_name = "FILE")]
         save: Option<PathBuf>,
     },
     /// Approve a proposal
     ///
-    /// Shows the proposal and asks before it signs, unless --digest is given. With a file, it
-    /// contacts no replica, and adds the approval to the file.
+    /// Shows the proposal and asks for confirmation before signing it, unless you pass --digest. If
+    /// you name a file instead of an id, the command works offline and adds your approval to the
+    /// file, which you then send with 'quorate proposal submit'.
     ///
     /// If the proposal installs a program, review its source, build it yourself, and pass your
     /// module with --code. The command signs only if the proposal names exactly that module.
@@ -59,7 +62,8 @@ pub enum Command {
     Approve {
         #[command(flatten)]
         voting: Voting,
-        /// The digest that 'quorate proposal show' printed; only that proposal is signed
+        /// Sign without asking, but only if the proposal has this digest, which
+        /// 'quorate proposal show' prints
         #[arg(long)]
         digest: Option<String>,
         /// Your own build of a program that the proposal installs; may be repeated
@@ -71,11 +75,13 @@ pub enum Command {
     },
     /// Withdraw your own proposal, or your approval of another one
     ///
-    /// This is final. With a file, it contacts no replica, and adds the withdrawal to the file.
+    /// A withdrawal is final: you cannot approve the proposal afterwards. If you name a file
+    /// instead of an id, the command works offline and adds your withdrawal to the file, which you
+    /// then send with 'quorate proposal submit'.
     #[command(after_help = "Examples:
   quorate proposal withdraw acme/7 --admin-key keys/admin.key")]
     Withdraw(Voting),
-    /// Send the votes in a file to the cluster; needs no admin key
+    /// Submit a proposal file signed offline; needs no admin key
     #[command(after_help = "Examples:
   quorate proposal submit change")]
     Submit {

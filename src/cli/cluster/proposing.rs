@@ -19,8 +19,8 @@ type Plan<'a> = Box<dyn FnOnce(Planner<'_>) -> Result<Vec<Change>, GovernanceErr
 
 #[derive(Args)]
 pub struct Proposing {
-    /// Private admin key of the proposer, or the .pub file of a key in ssh-agent; repeat it to add
-    /// the approvals of other administrators
+    /// Admin key with which to sign the proposal: a private key file, or the .pub file of a key in
+    /// ssh-agent. Repeat the option to add the approvals of other administrators
     #[arg(long = "admin-key", value_name = "FILE")]
     admin_keys: Vec<PathBuf>,
     /// Time after which the proposal can no longer be executed; at most 30d
@@ -29,19 +29,20 @@ pub struct Proposing {
     /// Write the proposal to this file, and do not submit it
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Save it unsigned, for this administrator whose key is on another machine
+    /// With --save: leave the proposal unsigned, so that this party can sign it on the machine that
+    /// has its admin key
     #[arg(long, value_name = "NAME", requires = "save", conflicts_with = "admin_keys")]
     proposer: Option<Name>,
-    /// Propose the change even if the cluster could lose its quorum or an open proposal, or if the
-    /// number of approvals is unsafe
+    /// Skip the safety checks: propose the change even if it could cost the cluster its quorum,
+    /// displace one of your open proposals, or set an unsafe number of approvals
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Args)]
 pub struct Approvals {
-    /// Number of parties that must approve later proposals [default: a quorum, e.g. 3 of 4, if
-    /// the number of parties changes]
+    /// Number of parties that must approve later proposals [default: a quorum, e.g. 3 of 4, if the
+    /// number of parties changes; otherwise unchanged]
     #[arg(long = "approvals", id = "approvals", value_name = "N")]
     pub count: Option<u16>,
 }

@@ -58,7 +58,8 @@ pub fn require_writable(file: &str) -> Result<(), Failure> {
 
 #[derive(Args)]
 pub struct Fingerprint {
-    /// The file's fingerprint, as its author told you; without it, the command asks
+    /// The file's fingerprint, which you should get from its author over a channel that you trust;
+    /// if omitted, the command asks you to confirm the fingerprint
     #[arg(long)]
     fingerprint: Option<String>,
 }

@@ -9,15 +9,17 @@ use quorate_state::{ClientRefusal, Right, Rights, Touched};
 
 #[derive(Args)]
 pub struct RightsArgs {
-    /// Access to the keys with a prefix: r:PREFIX, w:PREFIX, rw:PREFIX or none; may be repeated.
-    /// rw: covers all keys, and \xNN is any byte
+    /// Let the client read (r:PREFIX), write (w:PREFIX) or read and write (rw:PREFIX) the keys with
+    /// a prefix, or pass 'none'; may be repeated. An empty prefix, as in 'rw:', covers all keys.
+    /// Write \xNN for an arbitrary byte
     #[arg(long, value_name = "RIGHT", required = true)]
     pub allow: Vec<AccessGrant>,
     /// The client's rate limit, in writes per second on average
     #[arg(long, value_name = "WRITES", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_rate: Option<u32>,
     /// The client's own storage quota, e.g. 1GiB, which applies in addition to its party's; deletes
-    /// are always allowed [default: only its party's quota, or none if it has all rights]
+    /// are always allowed [default: only the party's quota applies, or no quota if the client has
+    /// all rights]
     #[arg(long, value_name = "SIZE")]
     pub max_bytes: Option<Size>,
 }

@@ -16,8 +16,9 @@ use std::path::PathBuf;
 
 /// Call the program of a prefix, and print its output
 ///
-/// The client acts for its party, and needs the rights to read and write the whole prefix. The call
-/// takes effect as a whole, or not at all.
+/// A program is a WebAssembly module that alone can change the keys under its prefix (see
+/// 'quorate policy set'). Your client calls it on behalf of the party that owns the client, and
+/// needs the rights to read and write the whole prefix. Each call is atomic.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate call bank/ 'transfer bolt 70'
@@ -25,13 +26,13 @@ use std::path::PathBuf;
 
 Exits with 1 if the program refuses the call, fails, is paused, or has other code than expected.")]
 pub struct Call {
-    /// The prefix of the program; \xNN is any byte
+    /// The prefix of the program; write \xNN for an arbitrary byte
     #[arg(value_parser = parse_escaped)]
     prefix: Blob,
     /// The input of the program, or - to read it from standard input
     #[arg(allow_hyphen_values = true)]
     input: OsString,
-    /// Run the call only if the program has the module with this SHA-256
+    /// Run the call only if the installed module has this SHA-256
     #[arg(long, value_name = "SHA256")]
     expect_code: Option<Digest>,
     /// Write a receipt to this new file; it proves the party, the input, the output and the code

@@ -17,10 +17,12 @@ use std::path::PathBuf;
 
 /// Request and approve changes of keys that need consent
 ///
-/// A change request has a number, such as 7, and changes keys. To change the cluster itself, see
-/// 'quorate proposal'.
+/// Keys under a consent policy (see 'quorate policy') cannot be written directly. Instead, one
+/// party opens a change request, which gets a number such as 7, and the keys change once enough
+/// parties have approved it. To change the cluster itself, see 'quorate proposal'.
 ///
-/// The client acts for its party, and needs the rights to read and write the policy's whole prefix.
+/// Your client acts on behalf of the party that owns it, and needs the rights to read and write the
+/// policy's whole prefix.
 #[derive(Subcommand)]
 pub enum Command {
     /// List the change requests that wait for your party
@@ -28,13 +30,14 @@ pub enum Command {
   quorate consent list
   quorate consent list --all")]
     List {
-        /// Include all other requests that the cluster keeps, open or closed
+        /// Also list closed requests, and open ones that are not waiting for your party
         #[arg(long)]
         all: bool,
     },
-    /// Print each change request that waits for your party, as soon as it does
+    /// Watch for change requests that need your party's consent
     ///
-    /// Begins with those that wait already, and runs until it is stopped.
+    /// Prints the requests that are already waiting, and then each new one, until you stop the
+    /// command.
     #[command(after_help = "Examples:
   quorate consent watch
   quorate consent watch -o json")]
@@ -49,16 +52,16 @@ pub enum Command {
     },
     /// Request a change of up to 32 keys, with your party's consent
     ///
-    /// The request covers the keys as they are now. It becomes stale if another request changes one
-    /// of them.
+    /// The request applies only to the current versions of the keys. If another request changes one
+    /// of these keys first, yours is closed as stale.
     #[command(after_help = "Examples:
   quorate consent request --put contracts/fee 120
   quorate consent request --put contracts/2027 - --delete contracts/draft < contract.txt")]
     Request(NewRequest),
-    /// Consent to a change request; the last consent that it needs executes it
+    /// Consent to a change request; it is executed once enough parties agree
     ///
-    /// On a terminal, it shows the request and asks first. In a script it does not, because a
-    /// number always stands for the same change.
+    /// On a terminal, the command shows the request and asks for confirmation. In a script it does
+    /// not ask, because a request cannot be edited, so its number always refers to the same change.
     #[command(after_help = "Examples:
   quorate consent approve 7
   quorate consent approve 7 --receipt contract.receipt")]
@@ -71,8 +74,8 @@ pub enum Command {
     },
     /// Take your party's consent back, or decline to give it
     ///
-    /// This is final. It closes the request if your party made it, or if too few parties are
-    /// left.
+    /// A withdrawal is final: your party cannot approve the request afterwards. The request is
+    /// closed if your party opened it, or if too few parties remain that could still consent.
     #[command(after_help = "Examples:
   quorate consent withdraw 7")]
     Withdraw(Decide),
@@ -80,7 +83,8 @@ pub enum Command {
 
 #[derive(Args)]
 pub struct NewRequest {
-    /// Write this key; the value - reads standard input. May be repeated
+    /// Set this key to this value; pass - as the value to read it from standard input. May be
+    /// repeated
     #[arg(long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
     #[arg(required_unless_present = "delete")]
     put: Vec<OsString>,

@@ -24,7 +24,8 @@ pub struct Del {
     /// Delete all keys with this prefix, atomically
     #[arg(long)]
     prefix: bool,
-    /// Write a receipt to this new file, so that third parties can verify the operation
+    /// Save a receipt in this new file: a proof of the operation, signed by the replicas, that
+    /// third parties can check with 'quorate receipt verify'
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
 }

@@ -35,7 +35,7 @@ pub struct Elect {
     name: OsString,
     /// Value to publish while this process is the leader
     value: Option<OsString>,
-    /// Lease TTL: how long after this process or its host fails another candidate is elected
+    /// Lease TTL: if this process or its host fails, another candidate is elected after this time
     #[arg(long, value_name = "DURATION", default_value = "15s", requires = "value")]
     ttl: Span,
     /// Keep printing leader changes; an empty line means that there is no leader

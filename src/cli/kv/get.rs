@@ -18,8 +18,9 @@ use std::path::PathBuf;
 
 /// Read the value of a key, or list the keys with a prefix
 ///
-/// Prints the raw bytes of the value. With --prefix, it lists keys in order, from a snapshot at one
-/// revision. If you add '--read ordered', keys may change between the pages of a long list.
+/// Prints the raw bytes of the value. With --prefix, the command lists the keys in order, as they
+/// were at a single revision. However, with '--read ordered', a long list is read in several pages,
+/// and keys may change between one page and the next.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate get acme/greeting
@@ -43,7 +44,8 @@ pub struct Get {
     list: ListArgs,
     #[command(flatten)]
     options: ReadArgs,
-    /// Make an ordered read, and write its receipt to this new file
+    /// Save a receipt in this new file, so that third parties can verify what was read; implies
+    /// '--read ordered'
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
 }

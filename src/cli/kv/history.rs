@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 
 /// Show who changed a key, when, and who agreed
 ///
-/// Prints one line for each change, the latest first. A change that two or more parties consented to
-/// stays on record for ever, with the SHA-256 of its value. Others stay until they are compacted,
-/// which leaves a gap.
+/// Prints one line for each change, the latest first. A change that two or more parties consented
+/// to stays on record for ever, with the SHA-256 of its value. All other changes are kept only
+/// until they are compacted, after which the history shows a gap.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate history contracts/fee

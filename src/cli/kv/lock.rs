@@ -22,12 +22,12 @@ const FORWARDED: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 /// Run a command while holding a lock
 ///
 /// Waits for the lock, then runs the command. If the lock is lost, the command and all its child
-/// processes are killed. The environment variable QUORATE_TOKEN holds the fencing token, which is
-/// higher for each later holder.
+/// processes are killed. The command gets a fencing token in the environment variable
+/// QUORATE_TOKEN, and each new holder of the lock gets a higher token.
 ///
-/// SIGUSR1, SIGUSR2 and SIGALRM are forwarded to the command. Other fatal signals stop it with
-/// SIGTERM, and the lock is held until it exits. If this process crashes or is killed with SIGKILL,
-/// the command continues without the lock.
+/// SIGUSR1, SIGUSR2 and SIGALRM are forwarded to the command. On any other fatal signal, the
+/// command is sent SIGTERM, and the lock is held until the command exits. If this process crashes
+/// or is killed with SIGKILL, the command continues without the lock.
 ///
 /// '-o json' affects only the errors of 'quorate lock', not the output of the command.
 #[derive(Args)]
@@ -42,7 +42,7 @@ pub struct Lock {
     /// Value to publish while this process holds the lock
     #[arg(long, default_value = "")]
     value: OsString,
-    /// Lease TTL: how long after this process or its host fails the lock is released
+    /// Lease TTL: if this process or its host fails, the lock is released after this time
     #[arg(long, value_name = "DURATION", default_value = "15s")]
     ttl: Span,
     /// The command and its arguments

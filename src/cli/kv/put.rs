@@ -27,7 +27,8 @@ pub struct Put {
     /// Attach the key to this lease; the key is deleted when the lease expires
     #[arg(long)]
     lease: Option<LeaseId>,
-    /// Write a receipt to this new file, so that third parties can verify the operation
+    /// Save a receipt in this new file: a proof of the operation, signed by the replicas, that
+    /// third parties can check with 'quorate receipt verify'
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
 }

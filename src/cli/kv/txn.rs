@@ -38,7 +38,8 @@ pub struct Txn {
     /// File with one condition or action per line, or - for standard input; lines starting with # are ignored
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Write a receipt to this new file, so that third parties can verify the operation
+    /// Save a receipt in this new file: a proof of the operation, signed by the replicas, that
+    /// third parties can check with 'quorate receipt verify'
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
 }

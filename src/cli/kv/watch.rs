@@ -34,7 +34,8 @@ pub struct Watch {
     /// Revision to start watching from [default: the next one]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     from_revision: Option<u64>,
-    /// Also show which client made each change, after the revision; '(expired)' if a lease expired
+    /// Add a column after the revision with the client that made the change, or '(expired)' if the
+    /// key was deleted because its lease expired
     #[arg(long)]
     writer: bool,
 }

@@ -12,9 +12,9 @@ use std::path::PathBuf;
 
 /// Serve a web page that shows the cluster and its data
 ///
-/// The console is a client, so it trusts no replica: the page separates what it has verified from
-/// what the replicas merely report. Anyone with the printed URL can read what this client can read.
-/// The console changes no data.
+/// Like any client, the console trusts no single replica, so the page separates what it has
+/// verified from what the replicas merely report. Anyone with the printed URL can read what this
+/// client can read. The console changes no data.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate console

@@ -8,13 +8,19 @@ const HEADING: &str = "Service options";
 
 #[derive(Args)]
 pub struct Directories {
-    /// Save epoch proofs in this directory, and never write the configured cluster file
+    /// Keep an up-to-date copy of cluster.toml in this directory, so that the original can be
+    /// read-only
+    ///
+    /// Whenever the replicas or their voting keys change, the process saves a proof of that change
+    /// (an epoch proof). Without this option, it writes these proofs to the configured
+    /// cluster.toml.
     #[arg(long, value_name = "DIR", help_heading = HEADING)]
     state_dir: Option<PathBuf>,
-    /// Read the private keys from here, whatever their permissions, e.g. systemd's credentials
+    /// Read the private keys from this directory without checking their permissions, e.g. from
+    /// systemd's credentials directory
     ///
-    /// The files keep their names. A replica's first voting key must then be in --state-dir, where
-    /// it can be deleted.
+    /// The key files must have the same names as in the configuration. A replica's first voting key
+    /// must be in --state-dir instead, because the replica has to be able to delete that key.
     #[arg(long, value_name = "DIR", help_heading = HEADING, requires = "state_dir")]
     key_dir: Option<PathBuf>,
 }

@@ -25,9 +25,10 @@ use tokio::net::TcpListener;
 /// trusts only the gateway, which accepts a response only if enough replicas agree on it. Several
 /// gateways may use the same client configuration.
 ///
-/// Whoever may connect acts with the gateway's key. A Unix socket admits only its owner, and loopback
-/// every local user. Any other address needs TLS, and --users or --tls-client-ca. Changes of their
-/// files apply within two seconds.
+/// Anyone who can connect to the gateway acts with the key and the rights of the gateway's client.
+/// By default, only its owner can use a Unix socket, whereas every local user can reach a loopback
+/// address. Any other address requires TLS, together with either --users or --tls-client-ca. When
+/// the file of users or a TLS file changes, the gateway reloads it within two seconds.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate gateway --listen unix:$HOME/gateway.sock
@@ -39,24 +40,27 @@ pub struct Serve {
     listen: Address,
     /// URLs of all gateways that clients may use, e.g. https://a:2379,https://b:2379
     ///
-    /// Clients that ask for the members replace their endpoints with these. By default, they learn
-    /// only the URL at which they have asked, and forget all other gateways.
+    /// Some etcd clients replace their endpoints with the member list, which will contain these
+    /// URLs. By default, the list has only the URL that the client has connected to, so such a
+    /// client will forget all other gateways.
     #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = parse_url)]
     advertise: Vec<String>,
     /// Also serve the metrics and health checks at this address, without TLS
     #[arg(long, value_name = "HOST:PORT", value_parser = resolve)]
     metrics: Option<SocketAddr>,
-    /// Let applications propose and approve changes in the name of this client's party
+    /// Let every application on this gateway open and approve change requests on behalf of this
+    /// client's party; see 'quorate consent'
     #[arg(long)]
     consent: bool,
-    /// Let applications call programs in the name of this client's party
+    /// Let every application on this gateway call programs on behalf of this client's party; see
+    /// 'quorate call'
     #[arg(long)]
     programs: bool,
-    /// Memory for a verified copy of the data, which speeds up reads; 0 turns it off
+    /// Memory for the mirror, a verified cache of the data that speeds up reads; 0 turns it off
     #[arg(long, value_name = "SIZE", default_value = "256MiB")]
     mirror: Size,
     /// Answer serializable reads from the mirror, with data that is at most this old, e.g. 1s
-    /// [default: they are linearizable]
+    /// [default: serve them as linearizable reads]
     #[arg(long, value_name = "DURATION")]
     serializable_age: Option<Span>,
     #[command(flatten)]
@@ -72,11 +76,11 @@ struct AccessOptions {
     /// Also let the members of this group use the Unix socket
     #[arg(long, value_name = "GROUP", help_heading = ACCESS)]
     socket_group: Option<String>,
-    /// Require the password of a user in this file, which 'quorate user' maintains
+    /// Require clients to log in as one of the users in this file; see 'quorate user'
     #[arg(long, value_name = "FILE", help_heading = ACCESS)]
     users: Option<PathBuf>,
-    /// Accept a token on new connections only for this long after its login, e.g. 1h [default: until
-    /// the password changes]
+    /// How long after a login its auth token is accepted on new connections, e.g. 1h
+    /// [default: until the password changes]
     #[arg(long, value_name = "DURATION", requires = "users", help_heading = ACCESS)]
     token_lifetime: Option<Span>,
     /// TLS server certificate, in PEM format

@@ -16,11 +16,12 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// Options to start a replica.
 #[derive(Args)]
 pub struct ServeArgs {
-    /// Rejoin the cluster if the data directory is empty although this replica ran before
+    /// Rejoin the cluster after losing the data directory, e.g. with a new, empty disk
     ///
-    /// The replica fetches the state from the others, and votes again in the next epoch. Existing
-    /// data is never moved or deleted, so this flag can stay in a systemd unit or a pod's
-    /// arguments.
+    /// If the data directory is empty although this replica has run before, the replica fetches the
+    /// state from the others. It votes again once the cluster has switched to new voting keys (a
+    /// new epoch). Existing data is never moved or deleted, so this flag can stay in a systemd unit
+    /// or a pod's arguments.
     #[arg(long)]
     recover: bool,
     /// Also stop when standard input closes, e.g. because the parent process exited

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 /// Manage the users and passwords of a gateway
 ///
-/// A gateway with --users admits the etcd clients that know one of these passwords, and follows
-/// changes of the file. All its users have the rights of the gateway's client; see 'quorate client
-/// --help' for those.
+/// These commands edit the file that you pass to 'quorate gateway --users'. The gateway then
+/// requires etcd clients to log in, and reloads the file when it changes. Unlike in etcd, users
+/// have no roles: they all have the rights of the gateway's client (see 'quorate client --help').
 #[derive(Subcommand)]
 pub enum Command {
     /// Add a user, and create the file if it does not exist

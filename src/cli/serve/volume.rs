@@ -16,8 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prepare the volume of a replica in a container, as the Helm chart does
 ///
-/// The volume gets config/cluster.toml, which the replica keeps current, keys/replica.key until the
-/// first start, and the data directory, data.
+/// The volume holds the cluster file (config/cluster.toml), which the replica keeps up to date, and
+/// the data directory (data). Until the replica's first start, it also holds the first voting key
+/// (keys/replica.key).
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate volume prepare --cluster /etc/quorate/cluster.toml
@@ -28,10 +29,11 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate volume prepare --cluster /etc/quorate/cluster.toml")]
     Prepare {
-        /// Cluster file to copy; the volume keeps the later epochs that it has saved
+        /// Cluster file to copy to the volume; if the volume's copy already records later changes
+        /// of the cluster, these are kept
         #[arg(long, value_name = "FILE")]
         cluster: PathBuf,
-        /// Do not wait: the replica will start with --recover
+        /// Do not wait for the first voting key, because the replica will start with --recover
         #[arg(long)]
         recover: bool,
         #[command(flatten)]
@@ -54,7 +56,8 @@ pub enum Command {
 
 #[derive(Clone, Copy, ValueEnum)]
 pub enum Content {
-    /// The first voting key. Never send it twice: the replica could contradict its own votes
+    /// The first voting key. Never send it twice, because a replica that has lost its data could
+    /// then contradict its earlier votes
     FirstKey,
     /// The file base.state of a restored cluster; send it before the key
     BaseState,

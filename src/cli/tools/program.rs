@@ -40,9 +40,10 @@ Exits with 1 if the module is invalid.")]
         /// The WebAssembly module
         module: PathBuf,
     },
-    /// Run one call on this machine, and show its log, its changes and its work
+    /// Run one call on this machine, and show its log, its changes and its cost
     ///
-    /// The call has the same result and the same work as in a cluster.
+    /// The call has the same result as it would in a cluster. Its cost, which is shown as 'work',
+    /// is also the same, because work is counted instead of measured.
     #[command(after_help = r#"Examples:
   quorate program run bank.wasm 'issue bolt 100' --state bank.json
   quorate program run bank.wasm 'transfer cora 70' --caller bolt --state bank.json
@@ -75,16 +76,17 @@ pub struct Run {
         default_value = "acme,bolt,cora,dune"
     )]
     parties: Vec<Name>,
-    /// The prefix of the program; \xNN is any byte
+    /// The prefix of the program; write \xNN for an arbitrary byte
     #[arg(long, value_parser = parse_escaped, default_value = "program/")]
     prefix: Blob,
     /// The id of the cluster [default: all zeros]
     #[arg(long, value_name = "ID")]
     cluster_id: Option<Digest>,
-    /// Read the keys from this file, and save the changes in it; it need not exist
+    /// Read the program's keys from this file, and save the changes to it; the file need not exist
+    /// yet
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// The agreed time, e.g. 2027-01-31T12:00:00Z [default: now]
+    /// The time that the program sees, e.g. 2027-01-31T12:00:00Z [default: now]
     #[arg(long)]
     time: Option<Timestamp>,
 }

@@ -15,9 +15,10 @@ use std::sync::Arc;
 
 /// Check that two ledgers have the same history
 ///
-/// Ledgers of one cluster can differ only if more than f replicas are faulty. Then this command
-/// reports the first differing batch, and names the replicas that signed both histories. It names
-/// nobody without evidence that 'quorate evidence verify' accepts.
+/// Two ledgers of the same cluster can contradict each other only if more replicas are faulty than
+/// the cluster tolerates. In that case, the command reports the first batch that differs, and names
+/// the replicas that signed both histories. It names a replica only if it has evidence that
+/// 'quorate evidence verify' accepts.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate ledger compare ours theirs --cluster cluster.toml --cluster-id $ID

@@ -20,17 +20,18 @@ pub struct FilterArgs {
     /// Only what changed a key with this prefix
     #[arg(long, group = "keys")]
     prefix: Option<OsString>,
-    /// Only the requests of this client, the expiries of its leases, and changes of its keys and
-    /// rights
+    /// Only the requests of this client, the expiries of its leases, and changes to its credentials
+    /// and rights
     #[arg(long, value_name = "NAME")]
     client: Option<String>,
     /// Only executed changes of replicas, clients, parameters and administrators, and new epochs
     #[arg(long, conflicts_with = "keys")]
     changes: bool,
-    /// Only from this agreed time on: in UTC, e.g. 2026-03-01T09:00:00Z, or an age, e.g. 2h
+    /// Only from this time on, by the cluster's clock: a time in UTC, e.g. 2026-03-01T09:00:00Z, or
+    /// an age, e.g. 2h
     #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
     since: Option<Timestamp>,
-    /// Only before this agreed time
+    /// Only before this time, given as for --since
     #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
     until: Option<Timestamp>,
     /// Only from this sequence number on, e.g. to resume a stream

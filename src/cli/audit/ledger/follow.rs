@@ -27,12 +27,15 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 /// current.
 const HEARTBEAT: Duration = Duration::from_secs(60);
 
-/// Save the total order of a running cluster, until interrupted
+/// Record a running cluster's requests, until interrupted
 ///
-/// Each batch is verified before it is saved. The client needs the right to read all keys. A new
-/// ledger begins with the first batch if the replicas still have it, and else with their current
-/// state. For a restored cluster, the first batch also needs base.state beside the cluster file.
-/// An existing ledger is verified, and then continued. A ledger keeps deleted data.
+/// Verifies each batch of requests that the cluster commits, and appends it to the ledger. Your
+/// client needs the right to read all keys. Be aware that deleted keys and their values remain in
+/// the ledger.
+///
+/// An existing ledger is verified, and then continued. A new ledger begins with the cluster's first
+/// batch if the replicas still have it, and otherwise with their current state. To record a
+/// restored cluster from its first batch, put base.state beside the cluster file.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate ledger follow ledger
@@ -44,7 +47,8 @@ pub struct Follow {
     /// Stop once the ledger has every write that was acknowledged before the command began
     #[arg(long)]
     once: bool,
-    /// If the replicas no longer have the next batch, continue from their current state
+    /// If the replicas no longer have the next batch, continue from their current state, which
+    /// leaves a gap in the ledger
     #[arg(long)]
     allow_gap: bool,
     #[command(flatten)]

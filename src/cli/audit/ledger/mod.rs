@@ -15,6 +15,10 @@ use quorate_state::RawService;
 use std::sync::Arc;
 
 /// Keep, verify and search the history of all operations
+///
+/// A ledger is a directory with every batch of requests that the cluster has committed, in order
+/// and signed by the replicas. Each batch has a sequence number, which is comparable to a Raft
+/// index. You can use a ledger for audits, or to restore the cluster to a point in time.
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate ledger follow audit

@@ -12,7 +12,7 @@ pub struct RequirementArgs {
     /// Fail unless the ledger has the batch with this sequence number, e.g. that of a receipt
     #[arg(long, value_name = "SEQ")]
     require_through: Option<u64>,
-    /// Accept a ledger without a certified state or batch, although anyone can write one
+    /// Accept an empty ledger, which proves nothing because anyone can create one
     #[arg(long)]
     allow_empty: bool,
 }

@@ -12,9 +12,13 @@ use std::sync::Arc;
 
 /// Verify a ledger offline
 ///
-/// Checks the signatures of replicas and clients, the order and the epochs, executes all batches
-/// again, and compares the state with each certified checkpoint. Reports the gaps, and how far the
-/// ledger reaches. Needs only the cluster file and the cluster id, and contacts no replica.
+/// Checks the signatures of replicas and clients, the order of the batches, and each change of the
+/// replicas and their keys. The command then executes all batches again, and compares the result
+/// with each checkpoint that a quorum has signed. It needs only the cluster file and the cluster
+/// id, and contacts no replica.
+///
+/// A ledger with gaps, or whose end was cut off, is still valid. Read how far it reaches in the
+/// report, or state what you expect with --require-from and --require-through.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate ledger verify audit --cluster cluster.toml --cluster-id $ID

@@ -22,15 +22,18 @@ use std::sync::Arc;
 /// Create a new cluster from snapshots and ledgers of an old one
 ///
 /// The new cluster starts with the keys, clients, leases and parameters of the old one. The command
-/// verifies all inputs, and writes base.state, which has all data. Stop the old cluster and its
-/// lock holders first: see docs/guides/restore.md.
+/// verifies all inputs, and writes the restored data to the file base.state. First stop the old
+/// cluster and all applications that hold locks, because the new cluster could grant the same locks
+/// again: see docs/guides/restore.md.
 ///
-/// If the inputs prove that more batches were decided than they can restore, it exits with 4. Add
-/// inputs, or accept the loss with --until-seq.
+/// If the inputs prove that the old cluster committed more batches of requests than can be restored
+/// from them, the command exits with 4. Add more snapshots or ledgers, or accept the loss with
+/// --until-seq.
 ///
-/// With --party, it writes the cluster file for these parties. Each of them should run the command
-/// itself, with the --dir of its 'quorate party new'. Without --party, it creates a trial cluster
-/// in which one administrator, with the key keys/admin-0.key, stands in for all the old parties.
+/// With --party, the command writes the cluster file for these parties. Whoever runs it could
+/// tamper with the result, so each party should run the command itself, with the --dir that it gave
+/// to 'quorate party new'. Without --party, the command creates a trial cluster in which one
+/// administrator, with the key keys/admin-0.key, stands in for all the old parties.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot restore monday.snapshot --cluster old/cluster.toml --dir trial
@@ -54,13 +57,14 @@ pub struct Command {
     /// Stop after the last batch at or before this time in UTC, e.g. 2030-01-31T12:00:00Z
     #[arg(long, value_name = "TIME")]
     until_time: Option<Timestamp>,
-    /// How far the revision rises above the highest one in the inputs; it must exceed the number of
-    /// writes that they may lack. Raise it if they were restored before
+    /// Start the new cluster's revision this far above the highest one in the inputs, so that
+    /// revisions and fencing tokens never repeat. The margin must exceed the number of writes that
+    /// the inputs may lack. Raise it if you have restored from the same inputs before
     #[arg(long, value_name = "N", default_value_t = REVISION_MARGIN,
           value_parser = clap::value_parser!(u64).range(1..))]
     revision_margin: u64,
-    /// Accept an empty snapshot or ledger, or inputs that are all empty, although anyone can write
-    /// them
+    /// Accept an empty snapshot or ledger, or inputs that are all empty; these prove nothing,
+    /// because anyone can create them
     #[arg(long)]
     allow_empty: bool,
     #[command(flatten)]

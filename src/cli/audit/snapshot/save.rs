@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 /// Save a snapshot of a running cluster, or of a stopped replica
 ///
-/// The snapshot contains every write that was acknowledged before the command began. It is verified
-/// while it arrives, so a lying replica cannot change it. The client needs the right to read all
-/// keys. An earlier snapshot in FILE is replaced only by a complete one, and never with
-/// --from-data.
+/// The snapshot contains every write that was acknowledged before the command began. The data is
+/// verified during the download, so a faulty replica cannot alter it. Your client needs the right
+/// to read all keys. If FILE already holds a snapshot, it is replaced only once the new one is
+/// complete, and --from-data never replaces it.
 ///
-/// After the loss of a quorum, --from-data saves what one surviving disk has: see "Lost quorum" in
-/// docs/guides/restore.md.
+/// If the cluster has permanently lost its quorum, use --from-data to save each surviving disk: see
+/// "Lost quorum" in docs/guides/restore.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot save backup.snapshot
@@ -34,7 +34,8 @@ pub struct Save {
     /// Read the data directory of a stopped replica instead, without changing it
     #[arg(long, value_name = "DIR", conflicts_with = "max_bandwidth")]
     from_data: Option<PathBuf>,
-    /// Use the epoch proofs in another disk's snapshot, if 'quorate snapshot restore' asks for that
+    /// With --from-data: take the proofs of changes to the replicas and their keys from this
+    /// snapshot of another disk; needed only if an error message asks for it
     #[arg(long, value_name = "FILE", requires = "from_data")]
     epoch_proofs: Option<PathBuf>,
 }

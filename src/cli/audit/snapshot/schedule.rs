@@ -33,9 +33,9 @@ const FIRST_RETRY: Span = Span::seconds(10);
 
 /// Save a verified snapshot at an interval, until interrupted
 ///
-/// Each file is named after its time and its cluster. The oldest ones are deleted only after a new
-/// one was saved, so the directory needs room for one more than --keep. Other files stay. Failures
-/// are retried.
+/// Each file is named after its time and its cluster. The oldest snapshot is deleted only after a
+/// new one has been saved, so the directory needs room for one more snapshot than --keep. Other
+/// files in the directory are left alone. If saving a snapshot fails, the command tries again.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot schedule backups

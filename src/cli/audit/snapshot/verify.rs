@@ -13,8 +13,9 @@ use std::sync::Arc;
 
 /// Verify a snapshot offline
 ///
-/// Checks every byte and signature, and executes the batches after the certified state. Needs only
-/// the cluster file and the cluster id, and contacts no replica.
+/// A snapshot consists of a state that a quorum of replicas has signed, and the batches of requests
+/// that followed it. The command checks every byte and signature, and executes these batches. It
+/// needs only the cluster file and the cluster id, and contacts no replica.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate snapshot verify monday.snapshot --cluster cluster.toml --cluster-id $ID
@@ -28,7 +29,7 @@ pub struct Verify {
     /// printed
     #[arg(long, value_name = "SEQ")]
     require_through: Option<u64>,
-    /// Accept a snapshot without a state or batch, although anyone can write one
+    /// Accept an empty snapshot, which proves nothing because anyone can create one
     #[arg(long)]
     allow_empty: bool,
     #[command(flatten)]

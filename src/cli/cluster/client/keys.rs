@@ -21,13 +21,14 @@ const COMPARE: &str = "Compare this id with the client's owner, over a channel t
 pub struct New {
     /// Name of the client
     name: Name,
-    /// The party that owns the client [default: the only founding administrator]
+    /// The party that owns the client [default: the founding administrator, if the cluster was
+    /// founded with only one]
     #[arg(long, value_name = "PARTY")]
     owner: Option<Name>,
     /// The cluster file, cluster.toml
     #[arg(long, value_name = "FILE")]
     cluster: PathBuf,
-    /// New directory for its keys and configuration
+    /// New directory for the client's keys and configuration
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 }
@@ -36,7 +37,7 @@ pub struct New {
 pub struct Join {
     /// Name of the client
     name: Name,
-    /// Its number, as 'quorate client list' shows it
+    /// ID of the client, as 'quorate client list' shows it
     #[arg(long, value_name = "N")]
     id: u32,
     /// The directory that was given to 'quorate client new'
@@ -48,10 +49,11 @@ pub struct Join {
 pub struct NewKeys {
     /// Name of the client
     name: Name,
-    /// Its request, from 'quorate client new'
+    /// The client's request file, from 'quorate client new'
     #[arg(required_unless_present = "dir", conflicts_with = "dir")]
     file: Option<PathBuf>,
-    /// For a client that runs on this host: create its keys and configuration in this new directory
+    /// Instead of reading a request file, create the keys and configuration in this new directory,
+    /// for a client that will run on this host
     #[arg(long, value_name = "DIR", conflicts_with = "fingerprint")]
     dir: Option<PathBuf>,
     #[command(flatten)]

@@ -19,7 +19,9 @@ use serde::Serialize;
 
 /// Add, change or revoke clients of a running cluster
 ///
-/// Each change is a proposal, except that a client may revoke itself.
+/// A client is a named identity with its own private keys and access rights, and is usually owned
+/// by a party. Every change to a client is made through a proposal (see 'quorate proposal'), except
+/// that a client may revoke itself.
 #[derive(Subcommand)]
 pub enum Command {
     /// List all clients
@@ -28,14 +30,15 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate client list")]
     List,
-    /// Create a client's private keys on its own host, and a public request for its owner
+    /// Create a client's private keys on its own host, and a request file for its owner
     ///
-    /// Writes NAME.request to the current directory. To rotate the keys of a client, use its name
-    /// and a new --dir.
+    /// Writes NAME.request, which has the client's public keys, to the current directory. The party
+    /// that owns the client then passes this file to 'quorate client add'. To create new keys for
+    /// 'quorate client rotate', use the name of the existing client and a new --dir.
     #[command(after_help = "Examples:
   quorate client new billing --owner acme --cluster cluster.toml --dir billing")]
     New(keys::New),
-    /// Propose to add a client; only the owner that its request names can
+    /// Propose to add a client; only the party that owns it can do this
     #[command(after_help = "Examples:
   quorate client add billing billing.request --allow rw:acme/billing/ --max-bytes 1GiB \\
       --admin-key keys/admin.key
@@ -46,13 +49,14 @@ pub enum Command {
         #[command(flatten)]
         keys: keys::NewKeys,
     },
-    /// Write the configuration of a client whose request was executed
+    /// Write a client's configuration once its proposal is executed
     #[command(after_help = "Examples:
   quorate client join billing --id 4 --dir billing")]
     Join(keys::Join),
-    /// Replace a client's keys; only its owner can, and needs no other approval
+    /// Replace a client's keys; needs only the approval of its owner
     ///
-    /// Restart the client with its new files within the --overlap period.
+    /// Only the party that owns the client can replace its keys. Restart the client with its new
+    /// files before the --overlap period ends, because the previous keys then stop working.
     #[command(after_help = "Examples:
   quorate client rotate billing billing.request --admin-key keys/admin.key")]
     Rotate {
@@ -64,8 +68,9 @@ pub enum Command {
     },
     /// Revoke a client permanently
     ///
-    /// Its connections are closed, and its name cannot be used again. Its owner needs no other
-    /// approval. A client that revokes itself needs no admin key.
+    /// The client's connections are closed, and its name cannot be used again. The party that owns
+    /// the client can revoke it without the approval of other parties, and a client can revoke
+    /// itself without an admin key.
     #[command(after_help = "Examples:
   quorate client revoke billing --admin-key keys/admin.key")]
     Revoke {
@@ -76,9 +81,9 @@ pub enum Command {
     },
     /// Propose to change the rights or limits of a client
     ///
-    /// --add, --remove, --max-rate and --max-bytes change only what they name. --allow replaces all
-    /// rights, and removes the limits that you do not repeat. The new rights take effect with the
-    /// client's next operation.
+    /// Use --add, --remove, --max-rate or --max-bytes to change one right or limit and keep the
+    /// rest. In contrast, --allow replaces all of the client's rights, and also removes any limit
+    /// that you do not specify again. The new rights take effect with the client's next operation.
     #[command(after_help = "Examples:
   quorate client rights billing --add rw:invoices/ --admin-key keys/admin.key
   quorate client rights billing --allow r: --max-rate 100 --admin-key keys/admin.key")]

@@ -10,11 +10,14 @@ use quorate_core::name::Name;
 use quorate_message::AdminRequest;
 use std::path::{Path, PathBuf};
 
-/// Create only an admin key: to keep it on another machine, to rotate it, or to run no replica
+/// Create an admin key on its own, without the keys of a replica or a client
 ///
-/// Writes the private key to DIR/keys/admin.key, and the public file NAME.admin to the current
-/// directory. The fingerprint is the public key. With --ssh-key, it uses a key in ssh-agent
-/// instead, which may be on a hardware token.
+/// Use this command to keep the admin key away from the replica's host, to rotate the key, or to
+/// join as a party that runs no replica.
+///
+/// The command writes the private key to DIR/keys/admin.key, and the public file NAME.admin to the
+/// current directory. The fingerprint that it prints is the public key itself. With --ssh-key, it
+/// uses an existing key in ssh-agent instead, which may be on a hardware token.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate party new-key echo --dir vault
@@ -22,7 +25,7 @@ use std::path::{Path, PathBuf};
 pub struct NewKey {
     /// Name of the party
     name: Name,
-    /// Directory for its key
+    /// Directory for the admin key
     #[arg(long, value_name = "DIR", required_unless_present = "ssh_key")]
     dir: Option<PathBuf>,
     /// The .pub file of an ssh-ed25519 key in ssh-agent; do not use that key for logins
@@ -66,9 +69,11 @@ Next steps:
 #[command(after_help = "Examples:
   quorate party rotate acme.admin --admin-key keys/admin.key")]
 pub struct Rotate {
-    /// The file of the next key, from 'quorate party new-key' with your name
+    /// The NAME.admin file of the new key, from running 'quorate party new-key' with your party's
+    /// name
     file: PathBuf,
-    /// The fingerprint that 'quorate party new-key' printed; without it, the command asks
+    /// The fingerprint that 'quorate party new-key' printed; if omitted, the command asks you to
+    /// confirm the fingerprint
     #[arg(long)]
     fingerprint: Option<String>,
     #[command(flatten)]

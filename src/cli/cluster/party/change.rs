@@ -18,8 +18,9 @@ use std::path::{Path, PathBuf};
 pub enum Command {
     /// Propose to add a party
     ///
-    /// With the file from 'quorate party new', it gets a replica and a first client. With the file
-    /// from 'quorate party new-key', it gets neither, and only takes part in approvals.
+    /// If you pass a file from 'quorate party new', the party joins with a replica and a first
+    /// client. If you pass a file from 'quorate party new-key', the party has neither, and only
+    /// takes part in approving proposals.
     #[command(after_help = "Examples:
   quorate party add echo.party --admin-key keys/admin.key
   quorate party add echo.admin --admin-key keys/admin.key")]
@@ -32,7 +33,7 @@ pub enum Command {
         /// Names of the parties that leave
         #[arg(required = true, value_name = "NAME")]
         names: Vec<Name>,
-        /// Their replicas stay members
+        /// Keep the replicas of these parties in the cluster
         #[arg(long)]
         keep_replicas: bool,
         #[command(flatten)]
@@ -47,7 +48,7 @@ pub enum Command {
     Replace {
         /// Name of the party that leaves
         name: Name,
-        /// Its replicas stay members
+        /// Keep the replicas of the departing party in the cluster
         #[arg(long)]
         keep_replicas: bool,
         #[command(flatten)]
@@ -57,7 +58,8 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate party approvals 4 --admin-key keys/admin.key")]
     Approvals {
-        /// Fewer than a quorum, or all parties, requires --force
+        /// Number of approvals. You need --force for fewer than a quorum, which could take over the
+        /// cluster, or for all parties, because one lost admin key would then block every change
         #[arg(value_name = "N")]
         count: u16,
         #[command(flatten)]
@@ -67,14 +69,16 @@ pub enum Command {
 
 #[derive(Args)]
 pub struct Add {
-    /// The new parties' files; at most one of them may bring a replica
+    /// One file for each new party, from 'quorate party new' or 'quorate party new-key'; at most
+    /// one of these parties may have a replica
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// ID of the new replica [default: one above the highest in use]
     #[arg(long, value_name = "N")]
     replica: Option<u16>,
-    /// A file's fingerprint, as its author told you; once for each FILE, in the same order.
-    /// Without it, the command asks
+    /// A file's fingerprint, which you should get from its author over a channel that you trust;
+    /// pass one for each FILE, in the same order. If omitted, the command asks you to confirm the
+    /// fingerprint
     #[arg(long)]
     fingerprint: Vec<String>,
     #[command(flatten)]

@@ -14,8 +14,9 @@ use std::path::PathBuf;
 
 /// Check a cluster file, and write this party's configuration
 ///
-/// Refuses the file unless it lists this party exactly as in its party file. Prints what the party
-/// agrees to, and the cluster id to compare with the other parties. Safe to repeat.
+/// The command refuses the cluster file unless it lists your party exactly as your party file does.
+/// It then prints the terms that you are agreeing to, and the cluster id. Compare that id with the
+/// other parties before you start the replica. The command is safe to repeat.
 ///
 /// To join a restored cluster, first run 'quorate snapshot restore' yourself, with the same --dir.
 #[derive(Args)]
@@ -41,8 +42,9 @@ pub struct Join {
     /// To join a running cluster: the ID of this party's first client
     #[arg(long = "client-id", value_name = "N", requires = "replica")]
     client: Option<u32>,
-    /// For a restored cluster: use the base.state beside the cluster file instead of rebuilding it.
-    /// Its author can put any value, consent or key into it
+    /// To join a restored cluster: use the base.state beside the cluster file, instead of one that
+    /// you have restored yourself. Whoever made that file could have planted any value, consent or
+    /// key in it
     #[arg(long, conflicts_with = "replica")]
     trust_copy: bool,
 }

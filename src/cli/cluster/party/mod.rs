@@ -14,8 +14,12 @@ use quorate_state::RawService;
 
 /// Found a cluster, or change its parties and their admin keys
 ///
-/// To found a cluster, each party runs 'new', anyone runs 'assemble', and each party runs 'join'.
-/// No private key leaves its host.
+/// A party is an organisation that takes part in the cluster. It usually runs one replica, and its
+/// administrator holds an admin key with which to propose and approve changes to the cluster.
+///
+/// To found a cluster, each party runs 'new' and sends the resulting party file to the others.
+/// Anyone can then run 'assemble' to build cluster.toml from these files, and each party runs
+/// 'join' to check it. No private key ever leaves its host.
 #[derive(Subcommand)]
 pub enum Command {
     List(list::List),

@@ -16,11 +16,12 @@ use std::path::PathBuf;
 
 /// Create a party's private keys, and its public party file
 ///
-/// Run this on the host of the party's replica. It writes NAME.party to the current directory. It
-/// never overwrites a key, and is safe to repeat.
+/// Run this on the host of the party's replica. The command writes NAME.party, which has the public
+/// keys to send to the other parties, to the current directory. It never overwrites a key, and is
+/// safe to repeat.
 ///
-/// The rights and limits are those of the party's first client. Without --allow, it gets rw:NAME/
-/// and r:.
+/// The command also creates the party's first client, to which --allow, --max-rate and --max-bytes
+/// apply. Without --allow, this client may write under NAME/ (rw:NAME/) and read all keys (r:).
 #[derive(Args)]
 #[command(mut_arg("allow", |allow| allow.required(false)))]
 #[command(after_help = "Examples:
@@ -28,16 +29,16 @@ use std::path::PathBuf;
 pub struct New {
     /// Name of the party, and of its replica, administrator and first client
     name: Name,
-    /// Address of its replica, as host:port
+    /// Address of the party's replica, as host:port
     #[arg(long)]
     address: String,
-    /// Directory for its keys and configuration
+    /// Directory for the party's keys and configuration
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     #[command(flatten)]
     rights: RightsArgs,
-    /// Use an admin key of another machine or in ssh-agent: the fingerprint that 'quorate party
-    /// new-key' printed
+    /// Use an existing admin key, which is on another machine or in ssh-agent, instead of creating
+    /// one; pass the fingerprint that 'quorate party new-key' printed
     #[arg(long, value_name = "KEY")]
     admin_public_key: Option<PublicKey>,
 }

@@ -23,10 +23,11 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Show the health of the cluster and of each replica
 ///
-/// Sends a test request that is ordered like a write but changes no data, and then queries every
-/// replica. The cluster is available if it executes the request within 5 seconds. The output
-/// separates verified data from data that the replicas merely report. It also lists the proposals
-/// and change requests that wait for a decision.
+/// Sends a test request that goes through consensus like a write but changes no data, and then
+/// queries every replica. The cluster counts as available if it executes the request within 5
+/// seconds. Because a faulty replica can lie, the output separates what the command has verified
+/// from what the replicas merely report. It also lists the proposals and change requests that are
+/// waiting for approval.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate status

@@ -21,12 +21,15 @@ use std::path::PathBuf;
 
 /// Copy the keys and leases of an etcd cluster
 ///
-/// Checks all of etcd's data against the limits before it writes anything. Then raises the revision
-/// above etcd's, copies the keys and leases, and compares both stores. It never writes to etcd. An
-/// interrupted import continues when it is repeated. The client needs all rights.
+/// Before writing anything, the command checks that all of etcd's data fits within Quorate's
+/// limits. It then raises Quorate's revision above etcd's, copies the keys and leases, and compares
+/// the two stores. It never writes to etcd. Your client needs all rights (rw:).
 ///
-/// Leases keep their IDs and TTLs. The revisions and versions of keys change, so stop the holders
-/// of locks first.
+/// To resume an interrupted import, run the command again. Never do so after applications have
+/// moved to Quorate, because the import would undo their changes.
+///
+/// Leases keep their IDs and TTLs, but keys get new revisions and versions. Because locks depend on
+/// revisions, stop all applications that hold or wait for locks first.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate import --from-etcd http://127.0.0.1:2379 --dry-run
@@ -53,7 +56,8 @@ pub struct Command {
     /// does not have
     #[arg(long)]
     overwrite: bool,
-    /// How far above etcd's revision the store continues
+    /// Raise Quorate's revision this far above etcd's, so that applications never see revisions go
+    /// backwards
     #[arg(long, value_name = "N", default_value_t = 1_000_000_000)]
     revision_margin: u64,
     #[command(flatten, next_help_heading = "Access to etcd")]
@@ -80,8 +84,8 @@ struct Credentials {
         hide_env_values = true
     )]
     user: Option<String>,
-    /// Password of the etcd user; other users of this host can see arguments, so prefer the
-    /// variable
+    /// Password of the etcd user; prefer the environment variable, because other users of this host
+    /// can see command-line arguments
     #[arg(
         long = "etcd-password",
         env = "ETCDCTL_PASSWORD",

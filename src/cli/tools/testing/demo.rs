@@ -38,7 +38,7 @@ pub struct Demo {
     /// Stop after the demonstration; the exit code tells whether all of it worked
     #[arg(long)]
     once: bool,
-    /// Leave this replica byzantine after the demonstration, e.g. bolt=double-voter
+    /// Make this replica keep misbehaving after the demonstration, e.g. bolt=double-voter
     #[arg(long, value_name = "REPLICA=BEHAVIOUR", value_parser = super::parse_behaviour::<String>, conflicts_with = "once")]
     byzantine: Vec<(String, String)>,
     /// Number of replicas

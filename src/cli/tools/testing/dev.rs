@@ -23,9 +23,10 @@ use std::sync::Arc;
 /// Start an empty cluster for your tests, described as JSON
 ///
 /// The cluster belongs to the parties acme, bolt, cora and dune, each with a replica, a client and
-/// an admin key. Starts the replicas, an etcd gateway and the console, on free ports. Prints one
-/// line when all have started, and runs until it is stopped. An HTTP API injects and heals faults,
-/// tells which replica was caught lying, and judges the test: see docs/guides/dev.md.
+/// an admin key. Starts the replicas, an etcd gateway and the console, on free ports. Once all have
+/// started, the command prints one line of JSON that describes the cluster, and then runs until it
+/// is stopped. Through an HTTP API, your test can inject and heal faults, ask which replicas were
+/// caught lying, and check whether any replica diverged or crashed: see docs/guides/dev.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate dev
