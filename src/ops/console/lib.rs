@@ -1,4 +1,8 @@
-//! The console: a web page that a client serves, so it trusts no replica.
+//! The web console behind `quorate console`. It shows a cluster's health, a diagram of its protocol
+//! messages, its data, and the proposals of its administrators.
+//!
+//! The page is served by a client of the cluster rather than by a replica, so the console does not
+//! have to trust any single replica.
 //!
 //! | file | contents |
 //! | --- | --- |

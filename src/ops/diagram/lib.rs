@@ -1,6 +1,9 @@
-//! The data of a space-time diagram, and the script that draws it.
+//! Draws a run of the protocol in a web page, as a space-time diagram with a line for each replica
+//! and an arrow for each message. This crate has the diagram's data types and the script that draws
+//! it.
 //!
-//! The console fills it from the replicas' reports, and `quorate-sim --html` from a simulated run.
+//! The console fills the diagram from the replicas' reports, and `quorate-sim --html` from a
+//! simulated run.
 
 use serde::Serialize;
 

@@ -1,4 +1,8 @@
-//! The vocabulary of all other crates: numbers and times, the wire encoding, keys and signatures.
+//! The basic types on which all other crates of Quorate build.
+//!
+//! `types` has sequence numbers, views, digests and the quorum arithmetic. `wire` is the canonical
+//! binary encoding of messages, log records and state, and `crypto` has keys and signatures. The
+//! other modules are small shared utilities, such as parsing and printing sizes and times.
 
 mod blob;
 pub mod crypto;

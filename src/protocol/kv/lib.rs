@@ -1,4 +1,6 @@
-//! The key-value store: transactions over several keys, and their history.
+//! The key-value store, which is the service that a Quorate cluster replicates by default. It
+//! offers transactions over several keys, their history, leases, and policies that protect a
+//! prefix. This crate defines the store's operations and executes them on the replicated state.
 //!
 //! Each operation that changes keys raises the **revision** of the store by one. A client can read
 //! the keys as they were at an earlier revision, until the history before it is deleted.

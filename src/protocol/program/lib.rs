@@ -1,5 +1,6 @@
-//! Runs a WebAssembly module for one call, so that every replica gets the same result and counts
-//! the same work (PG-4).
+//! Runs **programs**: WebAssembly modules that users install to enforce their own rules for the
+//! keys under a prefix. Every replica executes each call of a program, and must get the same result
+//! and count the same work (PG-4).
 //!
 //! That must still hold when an auditor repeats the call years later, with another release of the
 //! engine. So the engine decides nothing that WebAssembly's specification leaves open:

@@ -1,4 +1,6 @@
-//! Verifies receipts and evidence offline, and says what they prove.
+//! Verifies receipts and evidence offline, and says what they prove. A **receipt** holds the
+//! replicas' signatures on the outcome of an operation, so it can convince a third party that the
+//! cluster executed that operation. **Evidence** proves that a replica is faulty.
 //!
 //! A receipt usually comes from somebody who wants to convince its reader, and who has many genuine
 //! receipts to choose from. For example, the receipt of an approval stays genuine after the approved

@@ -1,4 +1,6 @@
-//! The replicated state, and the services that run on it.
+//! The state of which every replica keeps an identical copy, and the interface of the services that
+//! run on it. A **service** is the application that the cluster replicates, such as the key-value
+//! store.
 //!
 //! - [`RawService`] is a service on bytes. Applications use the crate `quorate-service` instead.
 //! - [`State`] executes requests. It holds the service's data and the clients' sessions.

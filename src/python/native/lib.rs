@@ -1,4 +1,5 @@
-//! The Rust client, for the Python package `quorate_client`. That has the public interface.
+//! The native extension of the Python package `quorate_client`. It wraps the Rust client, and is
+//! private: applications use the interface that the package defines in Python.
 //!
 //! **Rust never waits on a Python thread, and no Rust thread touches Python.** Each method returns a
 //! `Call`, which is a future that Python polls. In between, Python sleeps on the socket of

@@ -1,6 +1,11 @@
-//! Snapshots and ledgers. Both are a certified state and the batches after it, so they share one
-//! [`format`](mod@format) and one verifier, [`Replay`]. The verifier needs only the genesis and the
-//! service.
+//! Reads, writes and verifies the files in which a cluster's data is kept outside its replicas. A
+//! **snapshot** is a backup of the state, and a **ledger** is the history of decided batches, for
+//! auditors. Both carry the replicas' certificates, so a reader need not trust whoever supplied
+//! them.
+//!
+//! Both consist of a certified state and the batches after it, so they share one
+//! [`format`](mod@format) and one verifier, [`Replay`]. The verifier needs only the service, and
+//! the genesis with which the cluster was founded.
 //!
 //! [`directory`] stores a ledger. [`LedgerAudit`] verifies files, and [`compare()`] finds forks.
 

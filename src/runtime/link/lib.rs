@@ -1,4 +1,8 @@
-//! The parts of a connection that need no socket. Replicas, clients and the simulator share them.
+//! The parts of a network connection that need no socket: the bounded queues of outgoing frames,
+//! the limits and timeouts, and the backoff between attempts to connect.
+//!
+//! They are separate from `quorate-net`, so that the simulator can run the same code as real
+//! replicas and clients.
 
 mod backoff;
 pub mod limits;

@@ -1,4 +1,5 @@
-//! Connections between listed members, by mutual TLS, and message frames over them.
+//! The network layer of replicas and clients: connections that are authenticated by mutual TLS, and
+//! the framing of messages on them.
 //!
 //! Peers must show a TLS key that the [`Directory`] lists. A refusal has a reason, which goes to
 //! the log, to a counter and, if possible, to the peer. A [`Connection`] exists only after both

@@ -1,5 +1,6 @@
-//! The services of the operating system: [`durable`] files, and whatever differs between systems.
-//! No other crate asks on which system it runs, except in its tests.
+//! A thin layer over the operating system. It provides [`durable`] files, which survive a crash,
+//! and hides whatever differs between Linux and macOS. No other crate asks on which system it runs,
+//! except in its tests.
 //!
 //! Linux is for production, and macOS only for development. `linux.rs` says what each function is
 //! for, and `macos.rs` what is missing there.
