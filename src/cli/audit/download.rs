@@ -67,7 +67,7 @@ impl From<LedgerError> for Failure {
             LedgerError::Client(error) => error.into(),
             LedgerError::Forbidden => Failure::refused(error),
             LedgerError::Gap { .. } => Failure::refused(format!(
-                "{error}, and pass --allow-gap to continue from the current state"
+                "{error}. To accept the gap and continue from the current state, pass --allow-gap"
             )),
             LedgerError::Stalled | LedgerError::StateDeleted => Failure::no_quorum(error),
             LedgerError::Directory(error) => error.into(),

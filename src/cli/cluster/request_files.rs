@@ -84,14 +84,17 @@ pub fn confirm(
         Some(given) if given == digest.to_string() => return Ok(()),
         Some(_) => {
             return Err(Failure::not_verified(format!(
-                "nothing was signed: --{option} differs, so this is not what you have read:\n{shown}"
+                "nothing was signed, because --{option} does not match the text below. Unless you \
+                 have mistyped it, this is not what you have checked, so compare the {option} with \
+                 its author:\n{shown}"
             )));
         }
         None => note!("{shown}"),
     }
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage(format!(
-            "nothing was signed: read the text above, and confirm it with --{option} and its {option}"
+            "nothing was signed, because there is no terminal on which to ask you: check the text \
+             above, and repeat the command with its {option} in --{option}"
         )));
     }
     if is_confirmed("Sign this? Compare new keys and fingerprints with their owners first.") {

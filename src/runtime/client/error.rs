@@ -69,7 +69,8 @@ pub enum Error {
     ///
     /// See [the crate's documentation](crate) for how to find out.
     #[error(
-        "the outcome is unknown: {}; the operation may have been executed, or may still be",
+        "the outcome is unknown: {}; the operation may have been executed, or may still be, so \
+         check its effect before you repeat it",
         why_unknown(*declined, missing)
     )]
     Unknown {
@@ -167,7 +168,7 @@ impl Error {
 fn why_unknown(declined: Option<Refusal>, missing: &DisconnectedReplicas) -> String {
     match declined {
         None => format!("too few replicas answered in time ({missing})"),
-        Some(refusal) => format!("the replicas refused it ({refusal})"),
+        Some(refusal) => format!("the replicas refused the latest attempt ({refusal})"),
     }
 }
 

@@ -118,15 +118,21 @@ pub enum InitError {
     )]
     Host(String),
     /// The directory has no keys of a new client.
-    #[error("{0} has no new client: pass the --dir that you gave to 'quorate client new'")]
+    #[error(
+        "{0} has no keys for a client of this name: pass the same name and --dir that you gave to \
+         'quorate client new'"
+    )]
     NoClient(PathBuf),
     /// A client has joined with another number.
-    #[error("{0} has another id: if that one is wrong, delete the file, and join again")]
+    #[error(
+        "{0} already exists with a different client ID: look up the ID with 'quorate client list', \
+         and if the file has the wrong one, delete the file and repeat this command"
+    )]
     OtherId(PathBuf),
     /// A new replica has the number of a first one.
     #[error(
-        "the number {0} belongs to a replica of the first day, and cannot be used again: choose \
-         another --id"
+        "the ID {0} was given to a founding replica, and cannot be used again, even to replace \
+         that replica: choose another --id"
     )]
     FirstReplica(u16),
     /// A new replica has the number of a member.

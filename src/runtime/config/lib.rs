@@ -79,7 +79,8 @@ pub enum ConfigError {
     },
     /// The file belongs to another kind of party.
     #[error(
-        "{path} is the file of a {found}, but the file of a {wanted} is needed: correct the path"
+        "{path} is the file of a {found}, but the file of a {wanted} is needed: correct the path, \
+         which may also come from QUORATE_CONFIG"
     )]
     OtherKind {
         /// Path of the file.

@@ -434,7 +434,7 @@ fn change_needs_both_of_two_administrators() {
     processes.expect(0, &format!("{admins} --force"));
     assert_eq!(processes.json("party list")["approvals"], 2);
     let by_client = processes.expect(1, "config set window=64 --admin-key keys/client-0.key");
-    assert!(by_client.contains("is no administrator's key"), "{by_client}");
+    assert!(by_client.contains("is not the admin key"), "{by_client}");
 
     // The proposer's key is on another machine.
     let draft = processes.json("config set window=64 --save change --proposer admin-1");
@@ -491,7 +491,7 @@ fn change_needs_both_of_two_administrators() {
     assert!(
         processes
             .expect(1, &format!("config set window=32 {second}"))
-            .contains("is no administrator's key")
+            .contains("is not the admin key")
     );
 }
 

@@ -61,7 +61,7 @@ fn administrators_are_rotated_added_replaced_and_removed() {
     assert!(admin(1, format!("add {own} {KEY}")).contains("already an administrator"));
     assert!(admin(1, format!("rotate {bolt} {KEY}")).contains("only bolt can propose"));
     assert!(admin(0, format!("rotate {own} {KEY}")).contains("replaces its current key"));
-    assert!(admin(1, format!("add {bolt} {KEY}")).contains("is no administrator's key"));
+    assert!(admin(1, format!("add {bolt} {KEY}")).contains("is not the admin key"));
 
     let first = "--admin-key admin-0/keys/admin.key";
     let both = format!("{first} --admin-key bolt/keys/admin.key");

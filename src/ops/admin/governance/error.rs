@@ -89,7 +89,10 @@ pub enum RefusedError {
     Code(#[from] CodeError),
     #[error("{}", .0.outcome())]
     NotExecuted(Box<ProposalReport>),
-    #[error("{0} is no administrator's key: 'quorate party list' shows the current administrators")]
+    #[error(
+        "{0} is not the admin key of any party: it may be a client's key, or one that has been \
+         rotated; 'quorate party list' shows the current admin keys"
+    )]
     UnknownKey(PathBuf),
     #[error("{0} is no party: 'quorate party list' shows the current ones")]
     NoSuchParty(Name),
@@ -157,11 +160,20 @@ pub enum RefusedError {
          withdraw it, or use --force to drop it"
     )]
     DropsOpenProposal(ProposalId),
-    #[error("{0} has withdrawn, which is final: propose the change again")]
+    #[error(
+        "{0} has withdrawn from this proposal, and cannot approve it any more: ask the other \
+         parties to approve it, or propose the change again"
+    )]
     Withdrawn(Name),
-    #[error("its proposer has not approved this file: let the proposer sign first")]
+    #[error(
+        "the proposer has not signed this file yet, and until then you could not withdraw your \
+         approval: let the proposer sign first"
+    )]
     Unsigned,
-    #[error("the proposal was already executed: propose the opposite change")]
+    #[error(
+        "it is too late to withdraw, because the proposal was already executed: to undo the \
+         change, propose the opposite"
+    )]
     AlreadyExecuted,
     #[error(
         "{}: {id} is not open yet, because its proposer's next serial number is {next}. It can \

@@ -71,8 +71,9 @@ pub enum LedgerError {
     StateDeleted,
     /// The replicas no longer have the next batch. See [`Ledger::allow_gaps`].
     #[error(
-        "the ledger has a gap: the replicas no longer have the batches after number {after}; raise \
-         'storage.ledger_bytes' to keep them for longer"
+        "the ledger has a gap: the replicas no longer have the batches after number {after}, \
+         probably because the follower was offline for too long; to make them keep more batches in \
+         future, raise 'storage.ledger_bytes' in their configuration"
     )]
     Gap {
         /// The last batch before the gap.
