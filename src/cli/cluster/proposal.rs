@@ -69,8 +69,8 @@ pub enum Command {
         /// Your own build of a program that the proposal installs; may be repeated
         #[arg(long, value_name = "FILE")]
         code: Vec<PathBuf>,
-        /// Skip the safety checks: approve the change even if it could cost the cluster its quorum,
-        /// stop replicas of an older release, or set an unsafe number of approvals
+        /// Skip some safety checks: approve the change even if it could cost the cluster its
+        /// quorum, stop replicas of an older release, or set an unsafe number of approvals
         #[arg(long)]
         force: bool,
     },
@@ -88,7 +88,7 @@ pub enum Command {
     Submit {
         /// A file that --save wrote
         file: PathBuf,
-        /// Skip the safety checks, as for 'quorate proposal approve'
+        /// Skip some safety checks, as for 'quorate proposal approve'
         #[arg(long)]
         force: bool,
     },

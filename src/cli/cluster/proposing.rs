@@ -33,7 +33,7 @@ pub struct Proposing {
     /// has its admin key
     #[arg(long, value_name = "NAME", requires = "save", conflicts_with = "admin_keys")]
     proposer: Option<Name>,
-    /// Skip the safety checks: propose the change even if it could cost the cluster its quorum,
+    /// Skip some safety checks: propose the change even if it could cost the cluster its quorum,
     /// displace one of your open proposals, or set an unsafe number of approvals
     #[arg(long)]
     force: bool,

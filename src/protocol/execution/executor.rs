@@ -40,7 +40,7 @@ pub struct Agreed {
     pub time: Timestamp,
     /// The hash chain of all executed batches.
     pub chain: Digest,
-    /// The plan for the next epoch.
+    /// The members, voting keys and parameters of the next epoch, as agreed so far.
     pub next_epoch: NextEpoch,
     /// How many changes to the cluster, such as to its members or clients, have been executed
     /// (GV-7).
@@ -71,7 +71,8 @@ pub struct ExecutedItem {
     pub operations: u64,
     pub bytes: usize,
     pub outcome: ItemOutcome,
-    /// The work that executing the request took, which counts towards the batch's cap (NC-9).
+    /// The work (a deterministic estimate of CPU time) that executing the request took. It counts
+    /// towards the limit on the total work of a batch (NC-9).
     pub work: Work,
 }
 
@@ -98,12 +99,14 @@ pub enum ItemOutcome {
     Repeated,
     /// The key that signed the request is not a valid key of the client that it names (CM-2).
     Unsigned,
-    /// The batch had reached its cap of work. The request must be ordered again (NC-9).
+    /// The request was not executed, because earlier requests had used up the batch's limit on
+    /// execution work. It must be ordered again in a later batch (NC-9).
     Skipped,
 }
 
-/// How long a rate-limited client with this debt must wait until its operations in a lane are
-/// accepted again. The control lane carries lease renewals, which tolerate more debt.
+/// How long a rate-limited client must wait until its operations in a lane (one of its two request
+/// queues) are accepted again. `debt` measures how far the client has drained its token bucket. The
+/// control lane carries lease renewals, which are accepted at a higher debt than other operations.
 fn wait_in_lane(debt: Debt, lane: Lane) -> Span {
     match lane {
         Lane::Control => debt.wait_for_renewals(),
@@ -120,7 +123,8 @@ pub struct BatchOutcome {
     pub work: Work,
     /// What was executed, in order. Empty without [`Executor::start_trace`].
     pub operations: Vec<ExecutedOperation>,
-    /// Whether the batch may have changed the plan for the next epoch.
+    /// Whether the batch may have changed the members, voting keys or parameters that are planned
+    /// for the next epoch.
     pub planned: bool,
     /// The changes to the cluster that governance commands in this batch have made.
     pub changes: Vec<ChangeRecord>,
@@ -128,11 +132,14 @@ pub struct BatchOutcome {
     pub expired: BTreeSet<ClientId>,
     /// Whether the batch added or changed any registered client.
     pub changed_clients: bool,
-    /// Whether a timer report had an effect.
+    /// Whether the batch accepted a timer report, in which a replica states that timers have
+    /// expired or that the cluster's clock is too far ahead.
     has_reports: bool,
-    /// How far the batch set the agreed time back (TM-6).
+    /// How far the batch set the cluster's clock back, to correct the effect of wrong clocks
+    /// (TM-6).
     pub time_set_back: Span,
-    /// Whether the batch started or stopped timers, or had a timer report that counts.
+    /// Whether the batch started or stopped timers in the replicated state, such as those of
+    /// leases, or accepted a timer report from a replica.
     pub changed_timers: bool,
     /// The keys of the tree that the service changed.
     pub changed_keys: Vec<Vec<u8>>,
@@ -256,13 +263,16 @@ impl Executor {
         self.agreed.next_epoch.accepts(next, &self.configuration, now)
     }
 
-    /// Returns the plan for the epoch that follows `epoch`, if the state is still in `epoch`.
+    /// Returns the members, keys and parameters that are planned for the epoch after `epoch`, if
+    /// the state is still in `epoch`.
     pub fn plan_of(&self, epoch: Epoch) -> Option<&NextEpoch> {
         (self.configuration.epoch == epoch).then_some(&self.agreed.next_epoch)
     }
 
-    /// Returns the plan for the next epoch, unless the state is from an epoch before `epoch`. Such
-    /// an old plan may list a replica that never joined, under an id that now belongs to a member.
+    /// Returns the members, keys and parameters that are planned for the next epoch, unless our
+    /// state lags behind and is from an epoch before `epoch`. Such an outdated plan could mislead
+    /// the caller: it may list a replica that never joined, under an id that now belongs to another
+    /// member.
     pub fn present_plan(&self, epoch: Epoch) -> Option<&NextEpoch> {
         (self.configuration.epoch >= epoch).then_some(&self.agreed.next_epoch)
     }
@@ -287,7 +297,8 @@ impl Executor {
         let last_client_change = self.state.last_client_change();
         let last_timer_change = self.state.last_timer_change();
         if let Some(batch) = batch {
-            // The next primary's clock may be behind, but the agreed time does not go back.
+            // A new primary's clock may be behind that of the previous primary. We take the
+            // maximum, so that its timestamps cannot move the cluster's clock backwards.
             self.agreed.time = self.agreed.time.max(batch.time());
             self.execute_requests_and_keys(batch, &mut executed);
 
@@ -312,9 +323,9 @@ impl Executor {
     /// Records the store's revision in a cluster that was restored from a backup, so that the
     /// history of a key can mark the changes from before the restore (HI-5).
     ///
-    /// We do this in the first batch of an epoch, and not at the switch to the protocol version
-    /// that introduced it. Old releases may still execute that switch, and must arrive at the same
-    /// state.
+    /// We do this in the first batch of an epoch whose protocol version has key histories, and not
+    /// in the earlier batch that switches to that version. Old releases, which lack this step, may
+    /// still execute that earlier batch, and their state would then diverge from ours.
     fn note_restore(&mut self) {
         let Agreed { seq, time, .. } = self.agreed;
         let Configuration { start, parameters, .. } = &self.configuration;
@@ -346,8 +357,9 @@ impl Executor {
     }
 
     fn execute_reports(&mut self, batch: &Batch, executed: &mut BatchOutcome) {
-        // Timer reports have a work cap of their own. If they shared the cap of the requests, a
-        // busy client could use it up in every batch, and no lease would ever expire.
+        // Leases expire only when timer reports are executed, so these reports get their own limit
+        // on execution work. If they shared the limit of the requests, a busy client could use it
+        // up in every batch, and no lease would ever expire.
         let cap = executed.work.plus(BATCH_CAP);
         for item in batch.items() {
             let BatchItem::TimerReport(report) = item else { continue };
@@ -356,13 +368,15 @@ impl Executor {
         }
     }
 
-    /// Executes a replica's accepted announcement of its next voting key. A learner becomes a
-    /// member of the next epoch with its first announcement.
+    /// Executes a replica's accepted announcement of its next voting key. A learner (a replica that
+    /// was admitted but has not joined yet) becomes a member of the next epoch with its first
+    /// announcement.
     fn announce(&mut self, next: &NextKey) {
         let Agreed { seq, time, chain, .. } = self.agreed;
-        // When a learner joins, earlier proposals about the members become stale (GV-8). Otherwise
-        // an approval to cancel the learner's admission would now remove a member, and an approval
-        // to remove the learner's party would leave this replica in the cluster.
+        // When a learner joins, we invalidate the administrators' earlier proposals about the
+        // membership (GV-8). Otherwise an approval to cancel the learner's admission would now
+        // remove a member, and an approval to remove the learner's party would leave this replica
+        // in the cluster.
         if self.agreed.next_epoch.learner(next.replica).is_some() {
             self.state.with_registry(Moment { seq, time }, |registry| {
                 staleness::record(registry, chain, vec![Subject::Members].into());
@@ -371,7 +385,8 @@ impl Executor {
         self.agreed.next_epoch.announce(next, time);
     }
 
-    /// Whether a report of timers would have an effect now.
+    /// Whether a replica's report of expired timers, or of a cluster clock that is too far ahead,
+    /// would have an effect now.
     pub fn accepts_report(&self, report: &TimerReport) -> bool {
         let replica = report.replica;
         let epoch = self.configuration.epoch;
@@ -383,11 +398,12 @@ impl Executor {
                 || self.open_time(replica, report.future_time).is_some())
     }
 
-    /// Returns the report that a replica must send if the agreed time is too far ahead of its
-    /// clock, unless such a report would not count now (TM-6).
+    /// Returns the report that a replica must send if the agreed time (the cluster's clock) is too
+    /// far ahead of its own clock, unless such a report would not count now (TM-6).
     ///
-    /// The limit is twice the tolerance, because a correct backup accepts timestamps up to one
-    /// tolerance ahead of its clock, and correct clocks may differ by another.
+    /// "Too far" means more than twice `time_tolerance`. A smaller lead can occur with correct
+    /// clocks, because a backup accepts timestamps up to one tolerance ahead of its clock, and that
+    /// clock may itself be one tolerance ahead of ours.
     pub fn future_time(&self, by: ReplicaId, clock: Timestamp) -> Option<FutureTime> {
         let Agreed { time, time_correction, .. } = &self.agreed;
         let is_future = time.minus(self.configuration.parameters.time_tolerance.times(2)) > clock;
@@ -400,7 +416,7 @@ impl Executor {
         reported.filter(|time| self.agreed.time_correction.accepts(by, *time, self.agreed.time))
     }
 
-    /// Executes a replica's report that timers have ended, stopping once the batch's work reaches
+    /// Executes a replica's report that timers have expired, stopping once the batch's work reaches
     /// `cap`. The replica will report the remaining timers again.
     fn execute_report(
         &mut self,
@@ -437,9 +453,9 @@ impl Executor {
         }
     }
 
-    /// Sets the agreed time back, and returns by how much. Each time that the protocol has stored
-    /// moves by the same step, so every wait keeps its remaining duration, and nothing that has
-    /// expired becomes valid again.
+    /// Sets the cluster's clock back, and returns by how much. Each timestamp that the protocol has
+    /// stored moves by the same step, so every wait keeps its remaining duration, and nothing that
+    /// has expired becomes valid again.
     fn set_time_back(&mut self, time: Timestamp) -> Span {
         let step = std::mem::replace(&mut self.agreed.time, time).distance(time);
         self.agreed.next_epoch.set_time_back(step);
@@ -467,8 +483,9 @@ impl Executor {
     /// Requires that the request is signed with its client's key, and that at least one of its
     /// operations may still be executed (CL-12).
     ///
-    /// A session is named after a sequence number. If this replica has not reached that number, the
-    /// session counts as open, because the replica may be behind.
+    /// A session's id contains a sequence number that was recent when the client created the
+    /// session. If this replica has not executed that far, it may simply be lagging, so it assumes
+    /// that the session's operations may still be executed.
     pub fn require_open(&self, request: &Request) -> Result<(), Reject> {
         if !self.is_signed(request) {
             return Err(Reject::UnknownClient);
@@ -489,9 +506,10 @@ impl Executor {
         }
     }
 
-    /// Executes a whole request, unless the batch has reached its cap of work. A single request
-    /// cannot be too expensive either: its client's rate limit bounds its work (WK-2), and the
-    /// space in its session bounds its results (CL-8).
+    /// Executes a whole request, unless the batch has already reached its limit on execution work.
+    /// We need not check that limit within a request, because two other limits bound a request's
+    /// cost: the client's rate limit refuses further operations after too much work (WK-2), and the
+    /// space in its session bounds the size of the results (CL-8).
     fn execute_request(&mut self, request: &Request, executed: &mut BatchOutcome) -> ItemOutcome {
         match self.require_open(request) {
             Err(Reject::UnknownClient) => ItemOutcome::Unsigned,
@@ -509,7 +527,8 @@ impl Executor {
     }
 
     /// Executes the request of a rate-limited client, and charges the client for the space that the
-    /// request takes in the ledger (WK-2). The charge is a **debt**, which shrinks as time passes.
+    /// request takes in the ledger (WK-2). The charge adds to the client's **debt**, which is the
+    /// time until its token bucket is full again.
     fn apply_and_charge_for_size(
         &mut self,
         request: &Request,
@@ -523,9 +542,10 @@ impl Executor {
         self.apply(request, executed);
         self.state.set_prepaid(Span::ZERO);
 
-        // A request that was refused for lack of space in its session can be ordered again, and a
-        // faulty primary could do so endlessly to run up the client's debt. So we don't charge for
-        // a request that a correct primary would have held back because of that debt.
+        // A correct primary does not propose a request while its client must wait for the rate
+        // limit, so we charge only if the client did not have to wait. Otherwise a faulty primary
+        // could run up the client's debt without bound: a request that was refused for lack of
+        // space in its session can be ordered again and again.
         if wait_in_lane(debt, Lane::of(&request.operations)) == Span::ZERO {
             let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
             self.state.raise_debt(&moment, request.client, least_debt);
@@ -538,11 +558,13 @@ impl Executor {
         self.state.debt_if_limited(client, self.agreed.time)
     }
 
-    /// For how long, from the agreed time on, a correct primary holds back a client's requests in
-    /// this lane because the client has exceeded its rate (SC-4).
+    /// For how long a correct primary will not propose a client's requests from this lane (one of
+    /// the client's two queues), because the client has exceeded its maximum rate (SC-4). The wait
+    /// is measured from the cluster's current agreed time.
     pub fn wait_for_debt(&self, client: ClientId, lane: Lane) -> Span {
-        // The replica asks this for each waiting client at each batch. Few clients are in debt, so
-        // we test that first, and save the lookup of their rights.
+        // The replica calls this for each waiting client at each batch, so it must be fast. Most
+        // clients have a full token bucket (no debt), so we test that first, and skip looking up
+        // their maximum rate.
         if !self.state.has_debt(client, self.agreed.time) {
             return Span::ZERO;
         }

@@ -28,14 +28,15 @@ struct Planned {
     has_announced: bool,
     /// Whether the member is new, or lost its disk in this epoch.
     has_new_disk: bool,
-    /// When the replica last ended an epoch by losing its disk.
+    /// The replica's last accepted report of a lost disk. Such a report ends the epoch, so we limit
+    /// how often a replica may make one.
     last_loss: Option<Loss>,
 }
 
 /// A lost disk that ended an epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 struct Loss {
-    /// The agreed time.
+    /// When the loss was accepted, by the cluster's clock.
     at: Timestamp,
     /// For how long after this loss the replica's next report of a lost disk is refused.
     pause: Span,
@@ -45,12 +46,12 @@ struct Loss {
 const MAX_PAUSE: Span = Span::seconds(7 * 24 * 3600);
 
 /// How long an ending epoch waits for all members to announce their next keys, before a quorum of
-/// keys is enough. The wait is long because a faulty primary may withhold announcements until the
-/// other replicas suspect it.
+/// keys is enough. The wait is long because a faulty primary may refuse to order announcements, and
+/// the other replicas need time to notice that and replace it.
 const KEY_WAIT: Span = Span::seconds(120);
 
-/// Once a replica has kept its disk for this long, the pause after its next loss is the shortest
-/// one again, instead of doubling.
+/// The minimum time between two reports of a lost disk doubles with each loss. It returns to its
+/// initial value once the replica has kept its disk for this long.
 const FORGIVEN_AFTER: Span = Span::seconds(30 * 24 * 3600);
 
 impl Planned {
@@ -105,14 +106,15 @@ pub struct NextEpoch {
     /// key, because old messages about the removal would make it believe that it has been removed.
     former_identities: List<PublicKey>,
     parameters: Parameters,
-    /// The agreed time of the first change that requires the current epoch to end.
+    /// When the first change that requires the current epoch to end was executed, by the cluster's
+    /// clock.
     ends_since: Option<Timestamp>,
-    /// The last number of the current epoch, once it is known.
+    /// The last sequence number of the current epoch, once it is known.
     end: Option<Seq>,
 }
 
 impl NextEpoch {
-    /// The plan at the beginning of epoch 0: nothing changes.
+    /// Creates the initial plan for epoch 1, with the same members and parameters as epoch 0.
     pub fn new(first: &Configuration, admins: &Admins) -> NextEpoch {
         let plan =
             |member: &Member| Planned::unchanged(member.clone(), admins.owner_of(&member.name));
@@ -128,7 +130,7 @@ impl NextEpoch {
         }
     }
 
-    /// Returns the last number of the current epoch, once it is known.
+    /// Returns the last sequence number of the current epoch, once it is known.
     pub fn end(&self) -> Option<Seq> {
         self.end
     }
@@ -185,14 +187,15 @@ impl NextEpoch {
         self.planned(replica).is_some_and(|planned| planned.has_announced)
     }
 
-    /// The time before which a new voting key for a lost disk of this member is refused.
+    /// The earliest time at which this member may report another lost disk, and so get a new voting
+    /// key. Such reports are rate-limited, because each one ends an epoch.
     pub fn earliest_recovery(&self, replica: ReplicaId) -> Option<Timestamp> {
         let loss = self.planned(replica).filter(|planned| !planned.has_new_disk)?.last_loss?;
         Some(Timestamp(loss.at.0.saturating_add(loss.pause.0)))
     }
 
-    /// Moves the stored times back by the same step as the agreed time, so that no wait gets longer
-    /// (TM-6).
+    /// Called when the cluster's clock is set back by `step` (TM-6). Moves the stored timestamps
+    /// back by the same step, so that no wait gets longer.
     pub(crate) fn set_time_back(&mut self, step: Span) {
         let losses = self.members.0.iter_mut().filter_map(|planned| planned.last_loss.as_mut());
         for time in losses.map(|loss| &mut loss.at).chain(&mut self.ends_since) {
@@ -202,7 +205,7 @@ impl NextEpoch {
 
     // Announcements of voting keys for the next epoch.
 
-    /// Whether an announcement has an effect if it is executed now.
+    /// Whether a replica's announcement of its next voting key has an effect if it is executed now.
     pub fn accepts(&self, next: &NextKey, current: &Configuration, time: Timestamp) -> bool {
         // An announcement must name the key that it replaces. A peer could otherwise replay an old
         // announcement, and so bring back a key whose secret has been erased (EP-3).
@@ -222,8 +225,9 @@ impl NextEpoch {
             return !planned.has_announced;
         }
 
-        // If the replica loses its disk again in the same epoch, we only replace its key. No limit
-        // applies, because the epoch is ending anyway.
+        // If the replica loses its disk again in the same epoch, we only replace its key. The
+        // limits below restrict how often lost disks may end an epoch. They don't apply here,
+        // because this epoch is ending anyway.
         if planned.has_new_disk {
             return true;
         }
@@ -236,8 +240,9 @@ impl NextEpoch {
         has_room && planned.may_lose_disk(time)
     }
 
-    /// Whether an announcement makes a learner a member of the next epoch. A learner has no voting
-    /// key yet, so it announces its first key as if it had lost its disk.
+    /// Whether an announcement of a voting key makes a learner (a replica that was admitted but has
+    /// not joined yet) a member of the next epoch. A learner has no voting key yet, so it announces
+    /// its first key as if it had lost its disk.
     fn accepts_joining(&self, next: &NextKey, current: &Configuration) -> bool {
         let is_admitted =
             self.learner(next.replica).is_some_and(|learner| learner.identity == next.identity);
@@ -266,7 +271,8 @@ impl NextEpoch {
         }
     }
 
-    /// The plan after a learner has joined. None if the announcement is not from one.
+    /// Returns a copy of this plan in which the announcing learner (an admitted replica) has become
+    /// a member. Returns `None` if the announcement is not from a learner.
     fn with_joined(&self, next: &NextKey) -> Option<NextEpoch> {
         let learner = self.learner(next.replica)?;
         let mut draft = self.clone();
@@ -285,7 +291,8 @@ impl NextEpoch {
 
     // Changes that administrators have approved. They are made on a copy, which `adopt` checks.
 
-    /// Replaces the plan by a changed copy, if that may follow the current epoch (EP-10).
+    /// Replaces this plan for the next epoch with `draft`, provided that the draft's members and
+    /// parameters may safely follow those of the current epoch (EP-10).
     pub(crate) fn adopt(
         &mut self,
         mut draft: NextEpoch,
@@ -303,7 +310,8 @@ impl NextEpoch {
         Ok(())
     }
 
-    /// A member of the next epoch, or a learner.
+    /// Finds a member of the next epoch, or a learner (a replica that was admitted but has not
+    /// joined yet).
     pub(crate) fn find(&self, id: ReplicaId) -> Result<ReplicaRef, CommandRefusal> {
         if let Some(Planned { member, .. }) = self.planned(id) {
             return Ok(ReplicaRef { id, name: member.name.clone(), identity: member.identity });
@@ -318,8 +326,9 @@ impl NextEpoch {
         current: &Configuration,
     ) -> Result<(), CommandRefusal> {
         self.find(replica)?;
-        // A replica that joins with the next epoch may have replaced a member in the plan. Removing
-        // it now would lose both, and nobody would notice that the cluster shrinks.
+        // We refuse to remove a replica that is about to join with the next epoch. It may already
+        // have displaced the member that it replaces from the list of next members, so removing it
+        // would shrink the cluster by one replica without anybody noticing.
         if self.planned(replica).is_some() && current.member(replica).is_none() {
             return Err(CommandRefusal::Joining(replica));
         }
@@ -333,8 +342,9 @@ impl NextEpoch {
         Ok(())
     }
 
-    /// Drops the learners of a party that is being removed. The party could otherwise return to the
-    /// cluster through a replica that was admitted earlier (GV-5).
+    /// Cancels the admission of those replicas of a removed party that have not joined yet. The
+    /// party could otherwise return to the cluster through a replica that was admitted earlier
+    /// (GV-5).
     pub(crate) fn cancel_admissions(&mut self, party: &Name) {
         self.learners.0.retain(|learner| learner.owner.party() != Some(party));
     }
@@ -418,8 +428,9 @@ impl NextEpoch {
         Committee::of(members.chain(additional.map(|learner| learner.id)))
     }
 
-    /// Whether the two plans have the same members and parameters. A change to the learners alone
-    /// does not end the epoch.
+    /// Whether both plans give the next epoch the same members and parameters. Learners (admitted
+    /// replicas that have not joined yet) are ignored, because a change to them alone does not need
+    /// a new epoch.
     fn has_same_rules(&self, other: &NextEpoch) -> bool {
         self.members == other.members && self.parameters == other.parameters
     }
@@ -432,9 +443,10 @@ impl NextEpoch {
     /// Checks whether the next epoch may follow the current one.
     ///
     /// A quorum of the current members certifies the epoch's last state, so at least `f + 1`
-    /// correct members have it. At most `f` members may leave, so that one of those stays. The next
-    /// epoch must also have a quorum without the members that are new, have lost their disk or have
-    /// moved to another address.
+    /// correct members have it. At most `f` members may leave, so that at least one correct member
+    /// with that state stays. The next epoch must also have a quorum without the members that are
+    /// new, have lost their disk or have moved to another address, because those may be unavailable
+    /// when it begins.
     fn check(&self, current: &Configuration) -> Result<(), CommandRefusal> {
         let committee = self.committee().ok_or(CommandRefusal::Size)?;
         let left = current.members.iter().filter(|member| self.planned(member.id).is_none());
@@ -454,34 +466,37 @@ impl NextEpoch {
 
     // The end of the epoch.
 
-    /// Fixes the last number of the epoch, if a change requires the epoch to end (EP-16). `at` is
-    /// the batch that has just been executed.
+    /// Chooses the last sequence number of the epoch, if a change requires the epoch to end
+    /// (EP-16). `at` is the batch that has just been executed.
     ///
-    /// We first wait a while for all members to announce their next keys. A member that announces
-    /// none keeps its current key, which could then still sign for the old epoch. Even after the
-    /// wait, we require a quorum of new keys, because otherwise too few members may be running to
-    /// begin the next epoch.
+    /// We first wait a while for all members to announce their next keys. We wait because a member
+    /// that announces none cannot erase its current key, so a thief could later use that key to
+    /// sign for the old epoch. Even after the wait, we require announcements from a quorum, because
+    /// otherwise too few members may be running to begin the next epoch.
     pub(crate) fn update_end(&mut self, at: Seq, time: Timestamp, current: &Configuration) {
-        // Replicas rely on the end to know where to stop voting, so it never moves once it is
-        // fixed.
+        // Replicas stop voting at the epoch's last sequence number, so that number must never
+        // change once it is chosen.
         if self.end.is_some() {
             return;
         }
         let Some(since) = self.ends_since else { return };
         let announced = self.members.iter().filter(|planned| planned.has_announced).count();
-        // A faulty primary may set the agreed time back by the tolerance when the wait begins, and
-        // ahead by as much later. We add both, so that it cannot cut the wait short.
+        // The wait is measured by batch timestamps. A faulty primary may propose a timestamp that
+        // is `time_tolerance` too early when the wait begins, and one that is as much too late
+        // afterwards. We add both errors, so that it cannot cut the wait short.
         let wait = KEY_WAIT.plus(current.parameters.time_tolerance.times(2));
         let is_overdue = time.0 >= since.0.saturating_add(wait.0)
             && self.committee().is_some_and(|next| announced >= next.quorum());
         if is_overdue || announced == self.members.len() {
-            // A replica that has not executed this batch may already vote up to a window above it.
-            // If the end were any earlier, that replica could vote beyond the end without knowing.
+            // A replica learns where the epoch ends only by executing this batch, and until then it
+            // may vote on sequence numbers up to `window` above it. If the epoch ended any earlier
+            // than that, the replica could vote beyond the end without knowing.
             self.end = Some(current.checkpoint_from(at.plus(current.parameters.window)));
         }
     }
 
-    /// Begins the next epoch if the current one ends at this number. Returns its configuration.
+    /// Begins the next epoch if the current one ends at the sequence number `at`. Returns its
+    /// configuration.
     pub(crate) fn begin(
         &mut self,
         at: Seq,

@@ -10,15 +10,18 @@ use quorate_core::types::{ReplicaId, Span, Timestamp};
 use quorate_core::wire::List;
 use quorate_message::FutureTime;
 
-/// For how long a report counts, in agreed time. Without this limit, clocks that were wrong on
-/// different days could add up to a quorum.
+/// For how long a member's report that the cluster's clock is too far ahead counts towards the
+/// quorum that sets this clock back. Without this limit, clocks that were wrong on different days
+/// could add up to a quorum.
 const REPORT_LIFETIME: Span = Span::seconds(60);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub struct TimeCorrection {
     /// How often the agreed time was set back.
     corrections: u64,
-    /// The latest report of each member since the last correction, within this epoch.
+    /// The members that have reported that the agreed time (the cluster's clock) is too far ahead,
+    /// each with the timestamp that it reported. The list is cleared by a correction or a new
+    /// epoch.
     reports: List<(ReplicaId, Timestamp)>,
 }
 
@@ -32,7 +35,7 @@ impl TimeCorrection {
         FutureTime { time, corrections: self.corrections }
     }
 
-    /// Whether a member's report would count.
+    /// Whether a member's report would count towards the quorum that sets the cluster's clock back.
     pub(super) fn accepts(&self, by: ReplicaId, report: FutureTime, agreed: Timestamp) -> bool {
         report.corrections == self.corrections
             && is_recent(report.time, agreed)

@@ -11,8 +11,9 @@ use quorate_core::wire::Blob;
 use quorate_state::{KeyRange, Policy, Rights};
 use std::fmt;
 
-/// How many changes may be executed after the basis of a proposal before the proposal becomes
-/// stale. The replicated state keeps no more history than that.
+/// How many changes to the cluster may be executed after a proposal was written, before the
+/// proposal becomes stale and can no longer be executed. The replicated state remembers only this
+/// many changes, so it cannot tell whether an older proposal is affected by them.
 pub const MAX_LATER_CHANGES: u64 = 256;
 
 /// A point in the history of a cluster's changes. Each proposal names the point at which it was
@@ -38,7 +39,7 @@ impl Basis {
 pub enum Subject {
     /// The administrators, their keys, and how many must approve.
     Admins,
-    /// The agreed time, which decides when proposals expire. It counts as changed only when the
+    /// The cluster's clock, which decides when proposals expire. It counts as changed only when the
     /// replicas set it back to correct an error (TM-6).
     Time,
     Parameters,
@@ -73,8 +74,8 @@ impl Change {
         subjects
     }
 
-    /// The subjects that the change alters directly, without the `Writers` that granting rights
-    /// adds.
+    /// The parts of the state that the change alters directly. This leaves out `Subject::Writers`,
+    /// which `subjects` adds for a change that grants rights to a client.
     fn named_subjects(&self) -> Vec<Subject> {
         match self {
             Change::Admit { replica, replaces, .. } => {
@@ -128,18 +129,20 @@ impl Change {
             Subject::Protection(prefix) => {
                 self.granted_rights().is_some_and(|rights| may_write_under(rights, prefix))
             }
-            // The approvers judged this policy change before another client could write these keys.
-            // Lifting or replacing the policy would expose the keys to that new writer. Setting a
-            // consent policy would shut the new writer out, and only the parties named in the
-            // policy could undo that.
+            // A client has been granted these rights since the policy change was proposed, so the
+            // approvers did not know of this writer. Lifting or replacing the policy would expose
+            // the keys to the new writer. Setting a consent policy (which requires named parties to
+            // approve each write) would shut the new writer out, and only those parties could undo
+            // that.
             Subject::Writers(rights) => {
                 let Change::SetPolicy { prefix, from, to } = self else { return false };
                 let concerns_writers = from.is_some() || matches!(to, Some(Policy::Consent { .. }));
                 concerns_writers && may_write_under(rights, prefix)
             }
-            // Removing a party could leave a new consent policy that names it with too few parties.
-            // Other policy changes must not make the removal stale, or the party could have one of
-            // them executed to escape its removal.
+            // A consent policy, which requires named parties to approve each write, has been set
+            // and names this party. Removing the party could leave too few parties to approve, so
+            // that proposal must be reconsidered. Other policy changes don't invalidate a removal,
+            // or the party could have one of them executed to escape its removal.
             Subject::Consent(party) => matches!(self, Change::RemoveAdmin(name) if name == party),
             _ => self.named_subjects().contains(subject),
         }
@@ -166,7 +169,8 @@ fn may_write_under(rights: &Rights, prefix: &[u8]) -> bool {
 }
 
 impl ChangeProposal {
-    /// Whether a change of this subject makes the proposal stale.
+    /// Whether a change to this part of the state makes the proposal stale, so that its approvals
+    /// no longer count.
     pub fn depends_on(&self, subject: &Subject) -> bool {
         matches!(subject, Subject::Admins | Subject::Time)
             || self.changes.iter().any(|change| change.depends_on(subject))
@@ -176,10 +180,11 @@ impl ChangeProposal {
 /// Why the approvals of a proposal no longer count.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Staleness {
-    /// Something that the proposal depends on has changed since it was written. This is the first
-    /// such subject.
+    /// Something that the proposal depends on has changed since it was written. The value is the
+    /// first such part of the state.
     Changed(Subject),
-    /// The proposal's basis is too old, or was never part of this cluster's history.
+    /// The proposal was written for a state that is too many changes ago, or that this cluster
+    /// never had.
     UnknownBasis,
 }
 

@@ -66,8 +66,8 @@ pub enum Lane {
 impl Lane {
     pub const ALL: [Lane; 2] = [Lane::Control, Lane::Data];
 
-    /// The largest ordinary operation that may use the control lane. This is the size of an
-    /// operation that grants a lease.
+    /// The largest ordinary operation that may use the control lane. We chose the size of an
+    /// operation that grants a lease, so that such operations just fit.
     const MAX_CONTROL_BYTES: usize = 24;
 
     /// The lane of a request with these operations.
@@ -137,7 +137,7 @@ struct Inner {
     sorted_keys: OnceLock<Vec<ItemKey>>,
 }
 
-/// A list of items and the time that the primary proposes. Cheap to clone.
+/// A list of items, and the timestamp that the primary proposes for them. Cheap to clone.
 #[derive(Clone)]
 pub struct Batch(Arc<Inner>);
 
@@ -151,12 +151,12 @@ impl Batch {
         Batch(Arc::new(Inner { time, items, digest, size, sorted_keys: OnceLock::new() }))
     }
 
-    /// The digest of time and items.
+    /// The digest of the timestamp and the items.
     pub fn digest(&self) -> Digest {
         self.0.digest
     }
 
-    /// The proposed time.
+    /// The timestamp that the primary has proposed for the batch.
     pub fn time(&self) -> Timestamp {
         self.0.time
     }
@@ -171,7 +171,8 @@ impl Batch {
         self.0.size
     }
 
-    /// Whether this is an empty batch: a time without items (MS-2).
+    /// Whether the batch contains no items. Unlike the null batch, such a batch still has a
+    /// timestamp (MS-2).
     pub fn is_empty(&self) -> bool {
         self.0.items.is_empty()
     }

@@ -59,7 +59,8 @@ pub struct Signed<T> {
 }
 
 impl<T: Body> Signed<T> {
-    /// Signs a body. Replicas sign for the id of their epoch, clients for that of the cluster.
+    /// Signs a body. The signature also covers `domain`, so that it is invalid elsewhere. Replicas
+    /// pass the id of their epoch, and clients pass the id of the cluster.
     pub fn sign(body: T, domain: impl Into<SigningDomain>, signer: &dyn Signer) -> Signed<T> {
         let signature = signer.sign(&body.statement(domain.into()));
         Signed { body, signature }
@@ -155,7 +156,8 @@ pub struct TimerReport {
     pub future_time: Option<FutureTime>,
 }
 
-/// An agreed time that is far ahead of a replica's clock.
+/// A replica's claim that the agreed time (the cluster's clock) has reached `time`, which is far
+/// ahead of the replica's own clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct FutureTime {
     pub time: Timestamp,
@@ -218,8 +220,8 @@ pub struct ViewChange {
     pub by: ReplicaId,
     /// The latest stable checkpoint; none for the start of the epoch.
     pub stable: Option<CheckpointCertificate>,
-    /// The prepared certificate of the highest view for each number above the stable checkpoint,
-    /// in ascending order.
+    /// The prepared certificate of the highest view for each sequence number above the stable
+    /// checkpoint, in ascending order.
     pub prepared: List<PreparedCertificate>,
 }
 
@@ -257,7 +259,7 @@ pub struct ReceiptBody {
     pub number: RequestNumber,
     /// The sequence number of the batch that contained it.
     pub seq: Seq,
-    /// The agreed time of that batch.
+    /// The cluster's clock when that batch was executed.
     pub time: Timestamp,
     /// The digest of the operation, its session and the key of its request (CL-2).
     pub operation: Digest,

@@ -26,7 +26,8 @@ pub struct Endorsement {
     pub signature: Signature,
 }
 
-/// A pre-prepare and matching prepares of `Q - 1` backups (MS-3).
+/// A pre-prepare and matching prepares of so many backups that, with the primary, they form a
+/// quorum (MS-3).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct PreparedCertificate {
     proposal: Signed<PrePrepare>,
@@ -42,20 +43,20 @@ pub trait Claim: Copy {
     fn body_of(self, by: ReplicaId) -> Self::Body;
 }
 
-/// The signatures of `Q` replicas for the same claim.
+/// The signatures of a quorum of replicas for the same claim.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct Certificate<C> {
     claim: C,
     endorsements: List<Endorsement>,
 }
 
-/// Matching commits of `Q` replicas, which decide a batch.
+/// Matching commits of a quorum of replicas, which decide a batch.
 pub type CommitCertificate = Certificate<CommitClaim>;
 
-/// Matching checkpoints of `Q` replicas, which prove the digest of the state.
+/// Matching checkpoints of a quorum of replicas, which prove the digest of the state.
 pub type CheckpointCertificate = Certificate<CheckpointClaim>;
 
-/// Matching receipts of `Q` replicas, which prove the result of an operation.
+/// Matching receipts of a quorum of replicas, which prove the result of an operation.
 pub type ReceiptCertificate = Certificate<ReceiptClaim>;
 
 /// Declares a claim as the fields of a body other than `by`, with a getter for each on its

@@ -60,8 +60,8 @@ impl Learner {
 /// An operation that the protocol executes itself, instead of passing it to the service.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Command {
-    /// Opens a proposal, or adds votes to it. Administrators sign the votes, so any client may
-    /// submit them.
+    /// Submits a new proposal to change the cluster, or adds votes to an existing one.
+    /// Administrators sign the votes, so any client may submit them.
     Vote(SignedProposal),
     /// Revokes the sending client, which must have this name (CM-6).
     RevokeSelf(Name),
@@ -109,7 +109,7 @@ pub struct Overview {
     pub is_ending: bool,
     /// The last sequence number of this epoch, once it is known.
     pub end: Option<Seq>,
-    /// The agreed time.
+    /// The cluster's clock, which follows the timestamps of the executed batches.
     pub time: Timestamp,
     pub admins: Admins,
     /// The basis that a new proposal should name: the latest point in the history of changes

@@ -59,7 +59,7 @@ pub enum PeerMessage {
     /// A starting replica asks a peer for the current view, and for the latest votes that the peer
     /// holds from the starting replica itself (ST-4).
     StartQuery(Nonce),
-    /// The answer to a start query.
+    /// The answer to a `StartQuery`, which a replica sends to its peers before it begins to vote.
     StartAnswer(Box<StartAnswer>),
     /// Evidence against a faulty replica.
     Evidence(Evidence),
@@ -101,7 +101,7 @@ impl PeerMessage {
     }
 
     /// Decodes a frame of any epoch, for tests. Do not use this for frames from peers, because it
-    /// does not apply the epoch's limits to packed new-views.
+    /// does not apply the epoch's size limits when it unpacks a compressed new-view.
     pub fn from_trusted_frame(frame: &[u8]) -> Result<(Epoch, PeerMessage), Reject> {
         let (epoch, message) = PeerMessage::split_frame(frame).ok_or(Reject::Malformed)?;
         let message = match message.strip_prefix(&packed_new_view::TAG) {
@@ -125,8 +125,9 @@ impl PeerMessage {
         decode::<PackedNewView>(packed)?.unpack(max_bytes).map(PeerMessage::NewView)
     }
 
-    /// The size of a frame or, for a packed new-view, the most that it may unpack to. Only the tag
-    /// is decoded, so that the sender's budget can be charged before the work of unpacking (TR-6).
+    /// The size of a frame or, for a packed (compressed) new-view, the most that it may unpack to.
+    /// Only the tag is decoded, so that the caller can charge the sender's rate limit before doing
+    /// the work of unpacking (TR-6).
     pub fn max_unpacked_bytes(frame: &[u8], epoch: &ActiveEpoch) -> usize {
         let is_packed = PeerMessage::split_frame(frame)
             .is_some_and(|(_, message)| message.starts_with(&packed_new_view::TAG));
@@ -200,7 +201,7 @@ pub enum SlotStatus {
     Proposed,
     /// Prepared, but too few commits.
     Prepared,
-    /// Decided, but not executed: a lower number is missing.
+    /// Decided, but not executed: a lower sequence number is missing.
     Decided,
 }
 
@@ -216,7 +217,7 @@ pub struct StatusMessage {
     pub votes: bool,
     /// The stable checkpoint.
     pub stable: Seq,
-    /// The highest executed number for which the sender has a commit certificate.
+    /// The highest executed sequence number for which the sender has a commit certificate.
     pub executed: Seq,
     /// The progress of each sequence number after `executed`.
     pub slots: List<SlotStatus>,
@@ -224,14 +225,17 @@ pub struct StatusMessage {
     pub view_changes: List<ReplicaId>,
     /// Whether the sender asks to be skipped when the role of primary rotates to it (VC-22).
     pub declines: bool,
-    /// Whether the sender has so much unsaved state that writing the epoch's final checkpoint to
-    /// disk would take long now. The primary uses this to pace the end of the epoch (CP-4).
+    /// Whether so much of the sender's state is not on disk yet that writing the epoch's final
+    /// checkpoint would take long now. If too many members say so, the primary slows down the empty
+    /// batches with which it fills the rest of the epoch (CP-4).
     pub has_much_to_save: bool,
-    /// When the status was sent, by the sender's monotonic clock. Peers echo this time in their
-    /// markers (TR-2).
+    /// When the status was sent, by the sender's monotonic clock. A peer echoes this timestamp in a
+    /// `Marker`, a message that it queues behind everything that it has sent so far. The sender can
+    /// then tell which responses were lost (TR-2).
     pub sent: Instant,
-    /// For each peer, the `sent` time of the latest `Marker` received from it. This tells the peer
-    /// which of its messages should have arrived by now.
+    /// For each peer, the `sent` timestamp of the latest `Marker` received from it. A marker is
+    /// queued behind all earlier messages, so the peer can conclude that any earlier message that
+    /// we still lack was lost.
     pub markers: List<(ReplicaId, Instant)>,
 }
 
@@ -240,7 +244,7 @@ pub struct StatusMessage {
 pub enum Fetch {
     /// The batch with this digest.
     Batch(Digest),
-    /// The commit certificates from this number on.
+    /// The commit certificates from this sequence number on.
     Decided(Seq),
     /// The new-view of this view or a later one.
     NewView(View),
@@ -248,15 +252,17 @@ pub enum Fetch {
     /// optional earlier sequence number, and the approximate size in bytes. If the earlier number
     /// is given, only the changes since then are requested.
     Part(Seq, Path, Option<Seq>, u32),
-    /// A checkpoint certificate above this number.
+    /// A checkpoint certificate above this sequence number.
     Stable(Seq),
-    /// The pre-prepare for this view and number.
+    /// The pre-prepare for this view and sequence number.
     Proposal(View, Seq),
-    /// These items from the `Offer` that was sent at this time.
+    /// The primary asks a backup for these items, which the backup has listed as unproposed in the
+    /// `Offer` message with this timestamp.
     Offered(Instant, List<ItemKey>),
 }
 
-/// What a replica tells a starting one (ST-4).
+/// A replica's answer to a peer that has just started or restarted, and that asks for the current
+/// view and its own latest votes before it votes again (ST-4).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct StartAnswer {
     /// The nonce of the query.
@@ -264,8 +270,8 @@ pub struct StartAnswer {
     /// The latest view that the sender entered.
     pub view: View,
     /// The sender's prepared certificate with the highest sequence number, ignoring any that the
-    /// latest new-view left out. The starting replica answers no reads until it has executed that
-    /// far (RD-4).
+    /// latest new-view left out. Clients may already have seen the results of that batch, so the
+    /// starting replica answers no reads until it has executed that far (RD-4).
     pub highest: Option<PreparedCertificate>,
     /// The sender's stable checkpoint; none for the start of the epoch.
     pub stable: Option<CheckpointCertificate>,
@@ -304,7 +310,7 @@ pub enum ClientMessage {
     Marker(Instant, SessionId),
     /// Asks for records of a snapshot or ledger (LG-1).
     Ledger(Nonce, LedgerQuery),
-    /// Starts the stream of a watch's events, or gives the stream flow-control credit (RD-12).
+    /// Starts the stream of a watch's events, or allows that stream to send more bytes (RD-12).
     Grant(Grant),
     /// Ends the stream of the watch with this number.
     CancelWatch(RequestNumber),
@@ -357,8 +363,9 @@ pub enum ToClient {
         epoch: Epoch,
         /// The last executed sequence number.
         executed: Seq,
-        /// The new session's `born` should be above this number. An older session would risk
-        /// expiring with the next eviction of the client's sessions.
+        /// The client should date its new session with a sequence number above this one. Replicas
+        /// expire a client's sessions by that date when they evict one, so a session with an
+        /// earlier date would risk expiring with the next eviction.
         bound: Seq,
         /// The replica's view, from which the client derives the primary.
         view: View,
@@ -369,8 +376,10 @@ pub enum ToClient {
     EpochProofs(List<EpochProof>),
     /// The replica is a member of this epoch.
     Confirmed(Epoch, Signed<Confirmation>),
-    /// Answers the client's marker request that carried this time (TR-2). The list holds the first
-    /// operation number of each request of that session that is waiting at the replica.
+    /// Answers the client's `Marker` request with this timestamp. The answer is queued behind all
+    /// earlier replies, so the client knows that any of those that it lacks were lost (TR-2). The
+    /// list holds the first operation number of each request of that session that is waiting at the
+    /// replica.
     Marker(Instant, List<RequestNumber>),
     /// The response to the ledger query with this nonce.
     Ledger(Nonce, LedgerResponse),

@@ -31,8 +31,8 @@ pub const CONFIGURATION: &[u8] = b"configuration";
 /// The key of the protocol's own data in the state.
 pub const PROTOCOL: &[u8] = b"protocol";
 
-/// The first protocol version in which a configuration's record may have further fields after the
-/// encoded [`Configuration`].
+/// The first protocol version in which a configuration's record (its bytes in the state) may have
+/// further fields after the encoded [`Configuration`].
 const FIRST_WITH_FURTHER_FIELDS: u16 = 4;
 
 /// A member of an epoch.
@@ -108,8 +108,8 @@ impl Configuration {
         }
     }
 
-    /// Decodes the fields that a configuration's record has in all protocol versions. Fields that a
-    /// later version has appended are ignored.
+    /// Decodes a configuration from its record, which is its encoding in the replicated state.
+    /// Fields that a later protocol version has appended are ignored.
     pub fn from_record(record: &[u8]) -> Option<Configuration> {
         let configuration: Configuration = wire::decode_beginning(record).ok()?;
         let is_whole = wire::size(&configuration) == record.len();
@@ -204,7 +204,8 @@ impl ActiveEpoch {
         Some(ActiveEpoch { genesis, configuration, id, committee, former: Vec::new() })
     }
 
-    /// The epoch that follows this one, if this is the record of its configuration.
+    /// Decodes `record` as a configuration and returns its epoch, provided that this epoch directly
+    /// follows `self`.
     pub fn followed_by(&self, record: &[u8]) -> Option<Arc<ActiveEpoch>> {
         let next = Configuration::from_record(record)?;
 
@@ -243,7 +244,7 @@ impl ActiveEpoch {
         Some(self.genesis.proof_after(self.number())?.certificate.seq())
     }
 
-    /// The id of the cluster, for which clients sign.
+    /// The id of the cluster, which the signatures of clients cover.
     pub fn cluster(&self) -> ClusterId {
         self.genesis.cluster()
     }

@@ -15,7 +15,7 @@ pub struct ExecutedOperation {
     pub seq: Seq,
     /// The position among the executed operations of the batch, from 0.
     pub index: u64,
-    /// The agreed time of the batch.
+    /// The cluster's clock when the batch was executed.
     pub time: Timestamp,
     /// What caused this step. For a client's request, this includes the operation and its result.
     pub cause: StepCause,

@@ -214,7 +214,7 @@ impl Genesis {
 /// The root of a process's trust: a valid genesis, and the later epochs that its cluster file
 /// proves (EP-9).
 ///
-/// Replicas and sessions start in the latest of these epochs, and every verifier refuses what
+/// Replicas and clients start in the latest of these epochs, and every verifier refuses what
 /// contradicts them. Created by [`Genesis::checked`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedGenesis {

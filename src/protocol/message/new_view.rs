@@ -32,8 +32,9 @@ pub struct NewViewPlan {
 /// Computes the start of a new view, in an epoch that began at `start`. The caller has verified the
 /// view-changes.
 ///
-/// Certificates of the same view and number have the same digest, because quorums intersect. If
-/// more than `f` replicas are faulty, the order of digests still makes the choice deterministic.
+/// Certificates of the same view and sequence number have the same digest, because quorums
+/// intersect. If more than `f` replicas are faulty, they may differ. We then pick the highest
+/// digest, so that the choice is still deterministic.
 pub fn choose<'a>(
     start: Seq,
     view_changes: impl IntoIterator<Item = &'a ViewChange> + Clone,
@@ -49,8 +50,8 @@ pub fn choose<'a>(
     let best = highest_prepared(view_changes, stable);
     let highest = best.last_key_value().map_or(stable, |(seq, _)| *seq);
 
-    // Nobody in the quorum has prepared the numbers in the gaps, so nothing was decided there. They
-    // still need a batch, or execution could never pass them.
+    // Nobody in the quorum has prepared the sequence numbers in the gaps, so nothing was decided
+    // there. They still need a batch, or execution could never pass them.
     let chosen = (stable.0 + 1..=highest.0)
         .map(Seq)
         .map(|seq| (seq, best.get(&seq).map_or(NULL, |(_, digest)| *digest)))
@@ -58,7 +59,7 @@ pub fn choose<'a>(
     NewViewPlan { stable, chosen }
 }
 
-/// The view and digest of the highest prepared certificate for each number above `stable`.
+/// The view and digest of the highest prepared certificate for each sequence number above `stable`.
 fn highest_prepared<'a>(
     view_changes: impl IntoIterator<Item = &'a ViewChange>,
     stable: Seq,

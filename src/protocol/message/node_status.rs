@@ -13,8 +13,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The time within which a healthy cluster executes a request. It allows for a view change. All
-/// health checks use it.
+/// The time within which a healthy cluster executes a request, even if that takes a view change.
+/// All health checks use this threshold.
 pub const MAX_REQUEST_WAIT: Duration = Duration::from_secs(5);
 
 /// The status of a node at a recent moment. All times are in milliseconds.
@@ -26,7 +26,7 @@ pub struct NodeStatus {
     pub version: String,
     /// Id of the cluster, in hexadecimal digits.
     pub cluster: String,
-    /// Time since the start.
+    /// Time since the replica's process started.
     pub uptime_ms: u64,
     /// The replica's wall clock, since 1970.
     pub clock_ms: u64,
@@ -112,8 +112,8 @@ pub struct NodeStatus {
     /// Whether that timeout is above the setting, because several primaries have stalled.
     #[serde(default)]
     pub has_timeout_grown: bool,
-    /// The length of a primary's term: how long a view may be busy before this replica asks for a
-    /// routine change to the next primary.
+    /// The length of a primary's term: for how long a view may process requests (idle time does not
+    /// count) before this replica asks for a routine change to the next primary.
     #[serde(default)]
     pub term_ms: u64,
     /// How much of `term_ms` the current view has used.
@@ -309,10 +309,11 @@ pub struct StateStatus {
 pub struct SplitStatus {
     /// The last checkpoint on which a quorum has agreed.
     pub certified: u64,
-    /// The replicas that have already signed the last checkpoint of the window, and so can no
-    /// longer change sides.
+    /// The replicas that have already signed the last checkpoint in the window of sequence numbers
+    /// on which they may vote. They have no checkpoint left at which to sign another group's state.
     pub signed_last: Vec<u16>,
-    /// Whether every checkpoint in the window is split, so that the window can never advance.
+    /// Whether the replicas disagree at every checkpoint in that window. No checkpoint can then
+    /// become stable, so the window can never advance.
     pub is_final: bool,
 }
 
@@ -372,8 +373,9 @@ pub struct PeerStatus {
     pub reason: Option<String>,
     /// Time since its last message, in milliseconds. Null if none has arrived.
     pub last_seen_ago_ms: Option<u64>,
-    /// How far the peer lags, in milliseconds: when its latest status arrived, this replica had
-    /// already been past the position in that status for so long.
+    /// How far the peer lags, in milliseconds. The peer's latest status names how far it has
+    /// executed. The lag is the time from when this replica passed that point until the status
+    /// arrived.
     pub behind_ms: Option<u64>,
     /// The throughput of the link to the peer, in kbit/s. Null unless the link is saturated,
     /// meaning that this replica has lately spent most of its time waiting to send on it.
@@ -467,7 +469,8 @@ impl NodeStatus {
         wire::decode(&unhex(self.epoch_proofs.as_deref()?)?, wire::MAX_BYTES).ok()
     }
 
-    /// Moves all times forward, for a status that was published a while ago.
+    /// Adjusts the clocks, ages and countdowns in a status that was published `elapsed_ms` ago, so
+    /// that they are correct now.
     #[doc(hidden)]
     pub fn after(&self, elapsed_ms: u64) -> NodeStatus {
         let mut later = self.clone();
@@ -526,8 +529,9 @@ impl NodeStatus {
         let connected = 1 + self.peers.iter().filter(|peer| peer.connected).count();
         let is_stuck = Duration::from_millis(self.no_progress_ms) >= MAX_REQUEST_WAIT;
 
-        // A starting replica that is fetching the state is waiting for that state, not for its
-        // peers to answer its start query. We therefore report only `FetchingState` for it (ST-12).
+        // A starting replica that is fetching the state is held up by that transfer, and
+        // `NotVoting(Starting)` would wrongly suggest that its peers don't answer. We therefore
+        // report only `FetchingState` for it (ST-12).
         let starts_by_fetching =
             self.participation == ReportedParticipation::Starting && self.in_state_transfer;
         let reasons = [

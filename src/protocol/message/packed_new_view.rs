@@ -36,8 +36,9 @@ pub(crate) struct PackedNewView {
 #[derive(Encode, Decode)]
 struct Table {
     proposal: PrePrepare,
-    /// The columns, in ascending order. The primary has signed the proposal, and the others their
-    /// prepares. A faulty replica can have several, because one statement has many valid signatures.
+    /// The distinct signatures in these certificates, in ascending order. They are the columns of
+    /// the bitmap `rows`. The primary has signed the proposal, and the others their prepares. A
+    /// faulty replica can appear several times, because one statement has many valid signatures.
     signatures: List<Endorsement>,
     /// A row for each view-change, with a bit for each column. Each row begins with a new byte.
     rows: Blob,
@@ -66,7 +67,8 @@ impl PackedNewView {
     }
 
     /// The most bytes that a packed new-view of this size may unpack to. A valid one stays below
-    /// that, because each of its signatures goes into at most `Q` view-changes.
+    /// that, because unpacking copies each signature at most once into each view-change, and a
+    /// new-view has exactly a quorum of view-changes.
     pub(crate) fn max_unpacked_bytes(packed_bytes: usize, epoch: &ActiveEpoch) -> usize {
         let committee = epoch.committee();
         let largest = epoch.parameters.max_new_view_bytes(committee);

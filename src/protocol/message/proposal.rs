@@ -32,7 +32,7 @@ pub const MAX_RIGHTS_CHANGES: usize = MAX_ADMINS;
 /// How many of each proposer's latest proposals the replicated state keeps (GV-3).
 pub const KEPT_PROPOSALS: u64 = 16;
 
-/// Maximum time from the opening of a proposal to its expiry.
+/// Maximum time from the submission of a proposal to its expiry.
 pub const MAX_LIFETIME: Span = Span::seconds(30 * 24 * 3600);
 
 /// Names a proposal, as in `acme/7`.

@@ -61,7 +61,7 @@ pub enum Reject {
     NotChosen,
     /// A request in the batch is not signed by its client.
     ForgedRequest,
-    /// The time in the proposed batch is too far from this replica's clock, and too few other
+    /// The timestamp of the proposed batch is too far from this replica's clock, and too few other
     /// replicas have accepted the batch to vouch for it.
     BadTime,
     /// The primary sends empty batches faster than allowed.

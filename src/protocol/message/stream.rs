@@ -7,18 +7,21 @@ use quorate_core::types::{Digest, Epoch, RequestNumber, Span};
 use quorate_core::wire::{Blob, List};
 use quorate_state::stream::{Position, Topic};
 
-/// The maximum flow-control credit that a client can grant to a stream, in bytes.
+/// The maximum flow-control credit of a stream of watch events: how many bytes a client can allow a
+/// replica to send beyond those that it has already received.
 pub const MAX_CREDIT: u64 = 1 << 20;
 
-/// A replica forgets a stream if the client has sent no `Grant` for it for this long.
+/// A replica forgets a stream of watch events if the client has sent no flow-control message
+/// (`Grant`) for it for this long.
 pub const STREAM_LIFETIME: Span = Span::seconds(10);
 
-/// Events up to this size are sent in full by every replica. For larger events, most replicas send
-/// only a digest.
+/// Events up to this size are sent in full by every replica. Larger events are sent in full only by
+/// `f + 1` replicas that the client chooses (the carriers), while the other replicas send a digest
+/// (RD-13).
 pub const MAX_INLINE_BYTES: usize = 256;
 
-/// The credit that an event uses in addition to its own bytes. This approximates the memory
-/// overhead of storing the event in the client.
+/// For flow control, each event counts as this many bytes in addition to its own size. This
+/// approximates the memory overhead of storing the event in the client.
 const EVENT_OVERHEAD: u64 = 128;
 
 /// Identifies a stream among those that one replica sends to one client process.
@@ -41,7 +44,7 @@ pub struct Grant {
     pub from: Position,
     /// The highest [`Page::spent`] that the client has received.
     pub spent: u64,
-    /// How many bytes of credit the stream may use beyond `spent`.
+    /// The flow-control credit: how many bytes of events the stream may send beyond `spent`.
     pub credit: u64,
     /// Whether this replica is a carrier: one of the `f + 1` replicas that send large events in
     /// full, while the others send only digests (RD-13).
@@ -55,7 +58,8 @@ pub struct Page {
     /// The replica's epoch. The client counts matching events together only if they come from the
     /// same epoch.
     pub epoch: Epoch,
-    /// The total credit that the stream has used so far, including this page.
+    /// The total flow-control credit, in bytes, that the stream has used so far, including this
+    /// page.
     pub spent: u64,
     /// The position in the stream from which this page continues.
     pub from: Position,
@@ -69,7 +73,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// The credit that the events use.
+    /// How many bytes these events count for in the stream's flow control.
     pub fn cost(&self) -> u64 {
         self.events.iter().map(|(_, event)| event.cost()).sum()
     }
@@ -85,8 +89,8 @@ pub enum StreamedEvent {
 }
 
 impl StreamedEvent {
-    /// The event as a replica sends it if it is not a carrier (RD-13): in full if the event is
-    /// small, and otherwise as a digest.
+    /// Returns a small event in full, and a large event as its digest. Replicas send this form
+    /// unless they are among the `f + 1` that the client has asked for full events (RD-13).
     pub fn abridged(event: &Blob) -> StreamedEvent {
         if event.len() <= MAX_INLINE_BYTES {
             return StreamedEvent::Full(event.clone());
@@ -94,8 +98,9 @@ impl StreamedEvent {
         StreamedEvent::Digest(Digest::of(event), u32::try_from(event.len()).unwrap_or(u32::MAX))
     }
 
-    /// The credit that the event uses. A digest costs as much as the full event, so that streams of
-    /// digests cannot run far ahead of the streams that carry the events in full.
+    /// How many bytes the event counts for in the stream's flow control. A digest counts as much as
+    /// the full event, so that streams of digests cannot run far ahead of the streams that carry
+    /// the events in full.
     pub fn cost(&self) -> u64 {
         match self {
             StreamedEvent::Full(event) => StreamedEvent::cost_of(event),

@@ -11,8 +11,9 @@
 use quorate_core::types::{Committee, ReplicaId, Span};
 use std::collections::BTreeMap;
 
-/// Several sources are asked in parallel as long as the times that we have spent waiting for them
-/// differ by at most the timeout divided by this number.
+/// A download prefers the source for which it has waited least in total. It may also ask the
+/// sources whose total is higher by at most the timeout divided by this number, so that several
+/// sources can work in parallel.
 const TOLERANCE_DIVISOR: u64 = 4;
 
 /// How long a replica or client has waited for each source.
@@ -34,8 +35,9 @@ impl TimeShares {
 
     /// Charges a period of waiting, in equal parts, to the sources that we were waiting for.
     pub fn charge(&mut self, awaited: &[ReplicaId], time: Span, members: Committee) {
-        // A source that we have not asked for an hour must not then get every turn for an hour. So
-        // we treat each source as at most one timeout behind the usual time.
+        // A source that we have not asked for an hour must not then get every turn for an hour.
+        // That would happen because we ask the source with the lowest total first, so we raise each
+        // total to at least `usual` minus one timeout.
         let least = self.usual.minus(self.timeout);
         for source in awaited {
             let spent = self.spent.entry(*source).or_default();
@@ -58,10 +60,12 @@ impl TimeShares {
         candidates
     }
 
-    /// Whether a source has had more than its share, so that nobody should wait for it.
+    /// Whether we have waited for this source more than one timeout longer, in total, than for a
+    /// typical source (`usual`). The caller should then not wait for it.
     ///
-    /// Taking turns is not enough, because a source that is the only candidate is always asked. A
-    /// faulty source can arrange that by claiming to have a batch just before the others do.
+    /// Preferring the source with the lowest total is not enough, because a source that is the only
+    /// candidate is always asked. A faulty source can arrange that by claiming to have a batch just
+    /// before the others do.
     pub fn is_used_up(&self, source: ReplicaId) -> bool {
         self.spent(source) > self.usual.plus(self.timeout)
     }

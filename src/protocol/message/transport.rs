@@ -17,7 +17,8 @@ const MIN_BYTES_PER_SECOND: u64 = 512 << 10;
 /// is. The cap limits the delay that a faulty peer can cause by trickling data.
 const MAX_EXTENSION: Span = Span::seconds(20);
 
-/// Maximum items in an offer.
+/// Maximum items in an `Offer`, the message in which a backup tells the primary which unproposed
+/// requests it holds.
 pub const MAX_OFFERED: usize = 256;
 
 /// Returns how long the slowest supported link needs for this many bytes.
@@ -39,7 +40,8 @@ impl ActiveEpoch {
         self.parameters.max_extension(self.committee())
     }
 
-    /// Whether all members can unpack a new-view (TR-6).
+    /// Whether this epoch's protocol version lets new-view messages be sent in compressed form
+    /// (TR-6).
     pub(crate) fn packs_new_views(&self) -> bool {
         self.parameters.protocol_version >= version::PACKED_NEW_VIEWS
     }
@@ -51,14 +53,15 @@ impl ActiveEpoch {
 pub struct Marker {
     /// When the marker was sent, by the sender's monotonic clock.
     pub sent: Instant,
-    /// The `sent` time of the recipient's status message that this marker answers. Any fetch that
-    /// the recipient sent before that status has been answered by now, or is lost.
+    /// The `sent` timestamp of the recipient's status message that this marker answers. Any fetch
+    /// that the recipient sent before that status has been answered by now, or is lost.
     pub status: Instant,
     /// Any proposal of the sender up to this sequence number was sent before the marker, or will
     /// never be sent.
     pub proposed: Seq,
-    /// Whether the sender has offered requests to the primary. If so, the primary replies with its
-    /// status at once, so that the sender soon learns whether the offer was lost (NC-2).
+    /// Whether the sender has sent the primary an `Offer`, a list of requests that still need to be
+    /// proposed. If so, the primary replies with its status at once, so that the sender soon learns
+    /// whether that list was lost (NC-2).
     pub has_offered: bool,
 }
 
@@ -84,8 +87,9 @@ impl PeerMessage {
             | PeerMessage::Decided(..)
             | PeerMessage::Part(..)
             | PeerMessage::Evidence(_)
-            // The recipient of a marker concludes that earlier messages have arrived or are lost
-            // (TR-2). So markers must not overtake anything, and neither may offers.
+            // When a `Marker` arrives, its recipient concludes that any earlier message that is
+            // still missing was lost (TR-2). So a marker must not overtake anything. Neither may an
+            // `Offer`, in which a backup lists its unproposed requests.
             | PeerMessage::Marker(_)
             | PeerMessage::Offer(_) => Priority::Bulk,
             PeerMessage::ViewChange(signed) => Priority::ForView(signed.body.view),

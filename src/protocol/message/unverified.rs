@@ -121,7 +121,7 @@ impl<S: Scheme> Verifier<S> {
 
 impl UnverifiedMessage {
     /// Whether answering this message may make the replica search its whole window of sequence
-    /// numbers. The sender is charged for that extra work.
+    /// numbers. If so, the caller charges that extra work to the sender's rate limit.
     pub fn is_query(&self) -> bool {
         let peer = match &self.content {
             ReceivedMessage::Peer(_, peer) => peer,

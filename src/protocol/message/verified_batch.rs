@@ -83,7 +83,7 @@ impl UnverifiedBatch {
         self.0.digest()
     }
 
-    /// The proposed time.
+    /// The timestamp that the primary has proposed for the batch.
     pub fn time(&self) -> Timestamp {
         self.0.time()
     }
@@ -105,7 +105,7 @@ impl UnverifiedBatch {
         self.0.size()
     }
 
-    /// Whether the batch has a time but no items.
+    /// Whether the batch contains no items, and so carries only a timestamp.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -163,7 +163,7 @@ impl VerifiedBatch {
         is_accepted.then(|| VerifiedBatch(batch.0.clone()))
     }
 
-    /// The proposed time.
+    /// The timestamp that the primary has proposed for the batch.
     pub fn time(&self) -> Timestamp {
         self.0.time()
     }

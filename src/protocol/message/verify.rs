@@ -94,10 +94,10 @@ impl<S: Scheme> Verifier<S> {
         Ok((epoch, self.peer(message)?))
     }
 
-    /// Handles epoch proofs that start in an epoch that we have already left, by verifying only
-    /// those that lead beyond our current epoch (EP-8). If we dropped the message, a faulty peer
-    /// could quickly send us a single proof and so make the longer answers of correct peers
-    /// useless.
+    /// Handles a list of epoch proofs that starts in an epoch that we have already left, by
+    /// verifying only the proofs that lead beyond our current epoch (EP-8). If we dropped such
+    /// lists, a faulty peer could slow down our catching up: it could advance us by a single epoch
+    /// just before the complete lists of correct peers arrive, and so make us drop those.
     ///
     /// If no proof is new, the message is rejected here. Otherwise the replica would answer with
     /// its own proofs, and two replicas could send their proofs back and forth for ever.
@@ -337,8 +337,9 @@ impl<S: Scheme> Verifier<S> {
             BatchItem::TimerReport(report) => checks.signed(report),
         });
         match collected.and_then(|()| self.verify_signatures(checks)) {
-            // The primary is to blame here. The connection that brought the batch may be that of a
-            // correct replica.
+            // `BadSignature` would blame the peer that sent us the batch, which may be a correct
+            // replica that only passed it on. A forged request is the fault of the primary, so it
+            // gets its own reason.
             Err(Reject::BadSignature) => Err(Reject::ForgedRequest),
             verdict => verdict,
         }
@@ -479,7 +480,7 @@ impl<'a> SignatureChecks<'a> {
         let epoch = self.context.epoch;
 
         // A replica's signature counts in one epoch only. A client's request must survive the
-        // change of the epoch, so it is signed for the cluster.
+        // change of the epoch, so its signature covers the cluster's id instead of the epoch's.
         let signed_for = match body.author() {
             Author::Replica(_) => epoch.id(),
             Author::Client(_) => epoch.cluster().domain(),
@@ -599,7 +600,8 @@ impl Rules for Prepare {
     fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
         checks.require_in_epoch(self.seq)?;
         require_place(self.view, self.seq)?;
-        // The pre-prepare is the primary's vote. A prepare would count twice.
+        // The pre-prepare is already the primary's vote. If it could also send a prepare, the
+        // primary would count twice towards the quorum.
         match checks.require_primary(self.by, self.view) {
             Ok(()) => Err(Reject::WrongRole),
             Err(_) => Ok(()),
@@ -650,7 +652,7 @@ impl Rules for ViewChange {
         let end = previous.plus(checks.window());
         for certificate in &self.prepared {
             // The new view fills each gap below the highest certificate with a null batch, so a
-            // distant number would make it huge.
+            // sequence number far beyond the window would make the new-view message huge.
             let is_in_order = previous < certificate.seq() && certificate.seq() <= end;
 
             // A view-change may contain only certificates from views before the one that it asks
@@ -700,14 +702,14 @@ impl Rules for ReceiptBody {
 impl NewView {
     /// Requires valid view-changes of a quorum of distinct replicas, all for this view.
     fn check_view_changes(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        // With fewer, or with one replica twice, the primary could leave out all correct replicas
-        // that have committed a decided batch.
+        // With fewer view-changes than a quorum, or with two from one replica, the primary could
+        // leave out all correct replicas that have committed a decided batch.
         let is_quorum = self.view_changes.len() == checks.context.committee.quorum();
         let are_distinct =
             self.view_changes.windows(2).all(|pair| pair[0].body.by < pair[1].body.by);
         ensure(is_quorum && are_distinct, Reject::BadNewView)?;
 
-        // An older view-change would lack what its author has committed since.
+        // A view-change for an earlier view would lack what its author has committed since.
         let are_current = self.view_changes.iter().all(|change| change.body.view == self.view);
         ensure(are_current, Reject::BadNewView)?;
 

@@ -29,8 +29,9 @@ pub struct AgreementOptions {
     pub start: Seq,
     /// How many sequence numbers above the stable checkpoint may be proposed and voted on.
     pub window: u64,
-    /// How many numbers a vote reservation covers, so that pre-prepares and prepares for them can
-    /// be sent before they are synced (OP-3). With 0, each vote waits for its sync.
+    /// How many sequence numbers the replica reserves in its log in advance. Pre-prepares and
+    /// prepares for reserved numbers are sent before they are synced, and in return the replica
+    /// abstains from those numbers after a crash (OP-3). With 0, each vote waits for its sync.
     pub reservation: u64,
 }
 
@@ -46,8 +47,8 @@ pub struct Agreement {
     pub(crate) vote_reservation: VoteReservation,
     /// The batches that the caller holds.
     pub(crate) batches: BTreeSet<Digest>,
-    /// We have decided all batches up to this number, and know of no peer that still needs our
-    /// votes on them. So we don't vote on them again in a new view (VC-12).
+    /// We have decided all batches up to this sequence number, and know of no peer that still needs
+    /// our votes on them. So we don't vote on them again in a new view (VC-12).
     pub(crate) settled: Seq,
     pub(crate) outputs: VecDeque<Output>,
 }
@@ -83,8 +84,8 @@ impl Agreement {
         }
     }
 
-    /// Lets this replica sign, and casts the votes that it has held back. `end` is the last number
-    /// of the epoch, as for [`Agreement::make_stable`].
+    /// Lets this replica sign, and casts the votes that it has held back. `end` is the last
+    /// sequence number of the epoch, as for [`Agreement::make_stable`].
     pub fn begin_voting(&mut self, end: Option<Seq>) {
         assert_eq!(self.mode, Mode::Listening, "voting begins once, and only with a sound log");
         assert!(self.vote_guard.has_key(), "only a replica with a listed key votes");

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 
 /// The certificates above the stable checkpoint.
 pub struct Certificates {
-    /// For each number, the prepared certificate of the highest view (VC-5). The log has each
-    /// certificate and its batch.
+    /// For each sequence number, the prepared certificate of the highest view (VC-5). The log has
+    /// each certificate and its batch.
     prepared: BTreeMap<Seq, Verified<PreparedCertificate>>,
     decided: BTreeMap<Seq, Verified<CommitCertificate>>,
-    /// All numbers from the stable checkpoint up to here are decided.
+    /// All sequence numbers from the stable checkpoint up to here are decided.
     decided_through: Seq,
 }
 
@@ -24,12 +24,12 @@ impl Certificates {
         Certificates { prepared: BTreeMap::new(), decided: BTreeMap::new(), decided_through: start }
     }
 
-    /// Returns the prepared certificate of the highest view for a number.
+    /// Returns the prepared certificate of the highest view for a sequence number.
     pub fn prepared(&self, seq: Seq) -> Option<&Verified<PreparedCertificate>> {
         self.prepared.get(&seq)
     }
 
-    /// Returns all prepared certificates in the order of their numbers.
+    /// Returns all prepared certificates in the order of their sequence numbers.
     pub fn all_prepared(
         &self,
     ) -> impl DoubleEndedIterator<Item = &Verified<PreparedCertificate>> + ExactSizeIterator {
@@ -47,12 +47,12 @@ impl Certificates {
         }
     }
 
-    /// Returns the commit certificate for a number.
+    /// Returns the commit certificate for a sequence number.
     pub fn decided(&self, seq: Seq) -> Option<&Verified<CommitCertificate>> {
         self.decided.get(&seq)
     }
 
-    /// Whether a number has a commit certificate.
+    /// Whether a sequence number has a commit certificate.
     pub fn is_decided(&self, seq: Seq) -> bool {
         self.decided.contains_key(&seq)
     }
@@ -62,12 +62,12 @@ impl Certificates {
         self.decided.len()
     }
 
-    /// Returns the highest decided number.
+    /// Returns the highest decided sequence number.
     pub fn last_decided(&self) -> Option<Seq> {
         self.decided.keys().next_back().copied()
     }
 
-    /// Returns the last number up to which all numbers are decided.
+    /// Returns the highest sequence number up to which all batches are decided, without a gap.
     pub fn decided_through(&self) -> Seq {
         self.decided_through
     }

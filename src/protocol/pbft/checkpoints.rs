@@ -7,7 +7,7 @@ use quorate_message::{Checkpoint, CheckpointCertificate, Reject, Signed, Verifie
 use std::collections::BTreeMap;
 
 pub(crate) struct Checkpoints {
-    /// The number of the stable checkpoint.
+    /// The sequence number of the stable checkpoint.
     stable: Seq,
     /// The certificate of the stable checkpoint.
     ///
@@ -21,7 +21,7 @@ pub(crate) struct Checkpoints {
     /// The votes on checkpoints within the window.
     votes: BTreeMap<Seq, Tally<Checkpoint>>,
     window: u64,
-    /// The last number of the epoch, once that is known.
+    /// The last sequence number of the epoch, once that is known.
     end: Option<Seq>,
 }
 
@@ -41,8 +41,8 @@ impl Checkpoints {
         self.end = end;
     }
 
-    /// Whether this replica still needs a checkpoint certificate for this number. It does above the
-    /// stable checkpoint, and for the epoch's first checkpoint until that is certified.
+    /// Whether this replica still needs a checkpoint certificate for this sequence number. It does
+    /// above the stable checkpoint, and for the epoch's first checkpoint until that is certified.
     pub(crate) fn is_open(&self, seq: Seq) -> bool {
         seq > self.stable || (seq == self.stable && self.certificate.is_none())
     }
@@ -77,8 +77,9 @@ impl Checkpoints {
 impl Agreement {
     /// Signs the digest of this replica's state, unless it has done so or may not vote (CP-1).
     ///
-    /// The state must be durable. Others forget their certificates because of this vote, so a power
-    /// failure of all replicas could otherwise destroy its last copy.
+    /// The caller must be able to reproduce the state from its disk. This vote helps to make the
+    /// checkpoint stable, and replicas then delete the certificates that led to the state. If the
+    /// state existed only in memory, a power failure of all replicas could then lose it for good.
     pub fn vote_for_checkpoint(&mut self, seq: Seq, digest: Digest) {
         let tally = self.checkpoints.votes.get(&seq);
         let has_voted = tally.is_some_and(|tally| tally.vote_of(self.id).is_some());
@@ -137,8 +138,9 @@ impl Agreement {
 
     /// Moves the window to a later checkpoint, and forgets everything up to it (CP-2).
     ///
-    /// The certified state must be durable here, because it replaces the certificates. `end` is the
-    /// last number of the epoch, if that state or a later one fixes it. The window stops there.
+    /// The caller must be able to reproduce the certified state from its disk, because we delete
+    /// the certificates that led to it. `end` is the last sequence number of the epoch, if that
+    /// state or a later one fixes it. We vote on no number beyond `end`.
     ///
     /// The call has no effect for an old checkpoint. It also has none for the epoch's last
     /// checkpoint, at which the caller begins a new agreement instead.
@@ -151,7 +153,8 @@ impl Agreement {
         self.checkpoints.set_end(end);
         self.forget_stable_numbers();
 
-        // The new-view may have chosen batches that were above our window until now.
+        // The new-view may carry over batches whose sequence numbers were above our window, so that
+        // we could not accept them until now.
         self.accept_chosen();
     }
 
@@ -165,7 +168,7 @@ impl Agreement {
         self.vote_guard.forget_settled(stable, self.view());
     }
 
-    /// The number of the stable checkpoint.
+    /// The sequence number of the stable checkpoint.
     pub fn stable(&self) -> Seq {
         self.checkpoints.stable
     }
@@ -175,14 +178,14 @@ impl Agreement {
         self.checkpoints.certificate.as_ref()
     }
 
-    /// The last number on which this replica votes: a window above its stable checkpoint, but not
-    /// beyond the end of the epoch.
+    /// The last sequence number on which this replica votes: `window` numbers above its stable
+    /// checkpoint, but not beyond the end of the epoch.
     pub fn window_end(&self) -> Seq {
         let Checkpoints { stable, window, end, .. } = self.checkpoints;
         stable.plus(window).min(end.unwrap_or(Seq(u64::MAX)))
     }
 
-    /// Rejects a number that is outside the window.
+    /// Rejects a sequence number that is outside the window.
     pub fn require_window(&self, seq: Seq) -> Result<(), Reject> {
         if seq <= self.stable() {
             return Err(Reject::BelowWindow);
@@ -200,7 +203,7 @@ impl Agreement {
         tallies.filter_map(|tally| tally.vote_of(self.id)).map(|vote| &**vote)
     }
 
-    /// All counted votes on checkpoints, in ascending order of their numbers.
+    /// All counted votes on checkpoints, in ascending order of their sequence numbers.
     pub fn checkpoint_votes(&self) -> impl Iterator<Item = &Checkpoint> {
         self.checkpoints.votes.values().flat_map(Tally::bodies)
     }

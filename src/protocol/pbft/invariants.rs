@@ -17,8 +17,8 @@ impl Invariants for Agreement {
         });
         inspection.at_most("digests of batches", batches.len(), 3 * inspection.scale.window);
         inspection.holds("the caller has taken all outputs", outputs.is_empty());
-        // A replica that is still starting also remembers the votes of earlier views, so the
-        // guard's size limit holds only once the replica votes.
+        // A replica that has restarted, and does not vote yet, also remembers the votes of earlier
+        // views, so the guard's size limit holds only once the replica votes.
         if self.may_vote() {
             vote_guard.check_invariants(inspection);
         }

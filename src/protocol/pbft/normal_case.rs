@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Admission {
-    /// No proposal is accepted for this number yet. Check the batch, and if it is valid, pass the
-    /// pre-prepare to [`Agreement::accept`].
+    /// No proposal is accepted for this sequence number yet. Check the batch, and if it is valid,
+    /// pass the pre-prepare to [`Agreement::accept`].
     NeedsCheck,
     /// The same proposal is accepted already. Its batch needs no check, but may still be missing.
     Accepted,
@@ -26,9 +26,9 @@ pub enum Admission {
 
 /// # The normal case
 impl Agreement {
-    /// The next number to propose, if this replica may propose now. `executed` is the last number
-    /// that the caller's state includes, which a state transfer may have moved beyond our
-    /// proposals.
+    /// The next sequence number to propose, if this replica may propose now. `executed` is the last
+    /// sequence number that the caller has executed. The result is always above `executed`, which
+    /// matters after a state transfer has skipped numbers that we never proposed.
     pub fn next_seq(&self, executed: Seq) -> Option<Seq> {
         if !self.may_vote() || !self.views.is_primary() || self.must_resign(executed) {
             return None;
@@ -38,15 +38,16 @@ impl Agreement {
 
     /// Whether this primary can propose nothing more in its view (OP-5).
     ///
-    /// Before a crash, the primary may have proposed a batch for the next number that is missing
-    /// from its log. Proposing a second batch for that number would be an equivocation.
+    /// Proposals can be sent before they are on disk, so after a crash, the log may lack a proposal
+    /// that we have sent for the next sequence number. Proposing a second batch for that number
+    /// would be an equivocation.
     pub fn must_resign(&self, executed: Seq) -> bool {
         let next = self.views.next_seq(executed).filter(|_| self.views.is_primary());
         next.is_some_and(|next| self.vote_guard.must_abstain(self.view(), next))
     }
 
-    /// Proposes a batch that the caller holds, for the number that [`Agreement::next_seq`] gave. A
-    /// higher number would be safe, too, but would leave a gap until the next view.
+    /// Proposes a batch that the caller holds, for the sequence number that [`Agreement::next_seq`]
+    /// gave. A higher number would be safe, too, but would leave a gap until the next view.
     pub fn propose(&mut self, seq: Seq, digest: Digest) {
         assert_eq!(self.next_seq(seq.previous()), Some(seq), "we may propose this number");
         assert!(seq > self.stable(), "the guard has forgotten the votes up to the checkpoint");
@@ -84,15 +85,16 @@ impl Agreement {
             return Err(Reject::Conflict);
         }
 
-        // The numbers that the new-view covers may have been decided in an earlier view, so the
-        // primary may not propose anything else for them. We accept the new-view's own proposals in
-        // `accept_chosen`, as soon as they are in our window.
+        // The sequence numbers that the new-view covers may have been decided in an earlier view,
+        // so the primary may not propose anything else for them. We accept the new-view's own
+        // proposals in `accept_chosen`, as soon as they are in our window.
         if !self.views.is_free(seq) {
             return Err(Reject::NotChosen);
         }
 
         // A backup logs its prepare, but not the proposal. So after a restart the slot is empty,
-        // and only the guard knows which batch we accepted.
+        // and only the vote guard, which remembers what we have signed, knows which batch we
+        // accepted.
         if self.vote_guard.has_prepared_other(&proposal.body) {
             return Err(Reject::Conflict);
         }
@@ -111,7 +113,8 @@ impl Agreement {
         Ok(())
     }
 
-    /// The proposal must be this replica's own, chosen by the new-view, or have a checked batch.
+    /// Accepts a proposal without checking it. The caller must make sure that the proposal is this
+    /// replica's own, is part of the new-view, or has a batch that was validated.
     pub(crate) fn accept_proposal(&mut self, proposal: Verified<Signed<PrePrepare>>) {
         let seq = proposal.body.seq;
         self.views.accept(proposal.clone());
@@ -163,7 +166,7 @@ impl Agreement {
         Ok(())
     }
 
-    /// Takes each step that is now possible for a number: prepare, commit and decide.
+    /// Takes each step that is now possible for a sequence number: prepare, commit and decide.
     fn advance_slot(&mut self, seq: Seq) {
         if seq <= self.settled {
             return;
@@ -199,9 +202,9 @@ impl Agreement {
             return;
         }
 
-        // Before a crash, we may have sent a prepare for this number that never reached the log. A
-        // new prepare could contradict it, so the guard refuses numbers where that is possible
-        // (OP-4).
+        // Before a crash, we may have sent a prepare for this sequence number that never reached
+        // the log. A new prepare could contradict it, so the guard refuses numbers where that is
+        // possible (OP-4).
         let body = Prepare { view: self.view(), seq, digest, by: self.id };
         if !self.vote_guard.allows(&body) {
             return;
@@ -240,9 +243,10 @@ impl Agreement {
         assert_eq!(certificate.view(), body.view, "a commit rests on prepares of its own view");
         assert_eq!(certificate.seq(), body.seq, "a commit rests on prepares of its own number");
 
-        // The promise must survive a crash, so the commit leaves only when this record is on disk
-        // (ST-1). The commit needs no record of its own, because it follows from the certificate.
-        // After a restart, we send the commits for our logged certificates again.
+        // A commit promises that we will show this certificate in later view changes. That promise
+        // must survive a crash, so the commit leaves only when this record is on disk (ST-1). The
+        // commit needs no record of its own, because it follows from the certificate. After a
+        // restart, we send the commits for our logged certificates again.
         let logged = self.certificates.prepared(seq);
         if logged.is_none_or(|logged| logged.view() != body.view) {
             self.persist(Record::Prepared(certificate.clone()));
@@ -255,7 +259,7 @@ impl Agreement {
         self.views.slot_mut(seq).commits.count_own(vote);
     }
 
-    /// Decides a number once a quorum of commits match.
+    /// Decides a sequence number once a quorum of commits match.
     ///
     /// This replica need not have committed, or even have seen the proposal, because a quorum of
     /// signed commits proves the decision to anybody.

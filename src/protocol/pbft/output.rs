@@ -16,12 +16,14 @@ pub enum Output {
     Persist(Record),
     /// Send this to the other replicas, once all earlier records are synced (ST-1).
     SendAfterSync(Message),
-    /// Send this vote to the other replicas without waiting for a sync. A reservation on disk
-    /// already keeps the replica from contradicting the vote after a crash (OP-3).
+    /// Send this vote to the other replicas without waiting for a sync. That is safe because an
+    /// earlier synced record, a reservation, covers this sequence number: after a crash, the
+    /// replica will abstain there, so it cannot contradict the vote (OP-3).
     SendNow(ReservableVote),
-    /// Once all earlier records are synced, pass this view and number to
-    /// [`on_reserved`](crate::Agreement::on_reserved). That tells the agreement that its vote
-    /// reservation is on disk.
+    /// Once all earlier records are synced, pass this view and sequence number to
+    /// [`on_reserved`](crate::Agreement::on_reserved). That tells the agreement that its
+    /// `Record::Reserved` is on disk, so that it may send votes up to that number without waiting
+    /// for a sync.
     ConfirmAfterSync(View, Seq),
     /// A step of the algorithm has happened. The agreement may have taken further steps by the time
     /// the caller sees this event.
@@ -43,14 +45,14 @@ pub enum Record {
     Prepared(Verified<PreparedCertificate>),
     /// This replica has voted for a checkpoint.
     Checkpoint(Verified<Signed<Checkpoint>>),
-    /// A checkpoint has become stable. The records about numbers up to it are obsolete.
+    /// A checkpoint has become stable. The records about sequence numbers up to it are obsolete.
     Stable(Verified<CheckpointCertificate>),
     /// This replica has left all lower views.
     ViewChange(Verified<Signed<ViewChange>>),
     /// This replica has entered a view.
     NewView(Verified<Signed<NewView>>),
-    /// A vote reservation: in this view, pre-prepares and prepares up to this number may be sent
-    /// before their own records are synced.
+    /// A vote reservation: in this view, pre-prepares and prepares up to this sequence number may
+    /// be sent before their own records are synced.
     Reserved(View, Seq),
 }
 
@@ -66,8 +68,10 @@ pub enum Message {
     NewView(Verified<Signed<NewView>>),
 }
 
-/// The votes that a reservation can cover. A commit is not one: after a crash, the replica must
-/// still show its prepared certificate in view changes.
+/// The votes that may be sent before they are on disk, if the replica has logged a reservation that
+/// makes it abstain from their sequence numbers after a crash. Abstaining is not enough for a
+/// commit, because the replica must still show the commit's prepared certificate in later view
+/// changes.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "each variant is described with its body")]
 pub enum ReservableVote {
@@ -78,14 +82,14 @@ pub enum ReservableVote {
 /// A step of the algorithm.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// This replica has accepted a proposal, and will accept no other for that view and number. If
-    /// the proposal came in a new-view, its batch may be missing. Then fetch the batch, and call
-    /// [`on_batch`](crate::Agreement::on_batch).
+    /// This replica has accepted a proposal, and will accept no other for that view and sequence
+    /// number. If the proposal came in a new-view, its batch may be missing. Then fetch the batch,
+    /// and call [`on_batch`](crate::Agreement::on_batch).
     Accepted(Verified<Signed<PrePrepare>>),
     /// This replica has counted a peer's prepare or commit for this digest.
     Counted(ReplicaId, VoteId, Digest),
     /// This replica has signed a commit, which follows as the next output. Once it is sent, other
-    /// replicas may be able to decide this number.
+    /// replicas may be able to decide this sequence number.
     CommitSigned(View, Seq),
     /// This batch is decided for this sequence number, which is final. Decisions may be reported in
     /// any order.
@@ -97,8 +101,9 @@ pub enum Event {
     LeftView(Vec<(Seq, Digest)>),
     /// This replica has entered a view. Its votes in that view follow.
     Entered(Arc<EnteredView>),
-    /// A quorum has signed this checkpoint, which may be an old one. Once the same state is durable
-    /// here, call [`make_stable`](crate::Agreement::make_stable).
+    /// A quorum has signed this checkpoint, which may be an old one. Once this replica has the same
+    /// state, and could reproduce it from its disk after a crash, call
+    /// [`make_stable`](crate::Agreement::make_stable).
     Certified(Verified<CheckpointCertificate>),
     /// A replica has signed two conflicting messages.
     Equivocation(Box<Verified<Evidence>>),

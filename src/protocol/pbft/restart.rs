@@ -33,8 +33,8 @@ impl Agreement {
             agreement.views.accept(proposal);
         }
 
-        // A primary logs its new-view first, and then each of its pre-prepares. A crash may have
-        // come in between, so we log the pre-prepares again.
+        // A primary logs its new-view first, and then each pre-prepare of that new-view as a
+        // separate record. A crash may have come in between, so we log the pre-prepares again.
         if let Some(entered) = agreement.views.entered().cloned() {
             agreement.persist_own_proposals(&entered);
         }
@@ -135,9 +135,11 @@ impl Agreement {
 
     /// The records with which a compacted log begins.
     ///
-    /// Once these records are synced, the caller must pass them to a restart first, followed by the
-    /// votes and prepared certificates above the stable checkpoint. It must pass no other older
-    /// record, because an old reservation would replace the current one.
+    /// Once these records are synced, they replace the older part of the log. After a crash, the
+    /// caller must pass them to `restart` first, followed by the votes and prepared certificates
+    /// above the stable checkpoint. It must pass no other older record. In particular, an old
+    /// `Record::Reserved` would override the current one, which says where we may have cast votes
+    /// that are missing from the log.
     pub fn log_head(&self) -> Vec<Record> {
         assert!(self.is_drained(), "the head must not be ahead of the log");
         let mut head = Vec::from_iter(self.stable_certificate().cloned().map(Record::Stable));
@@ -154,10 +156,11 @@ impl Agreement {
         head
     }
 
-    /// The prepared certificate of the highest number that may still be decided (RD-4).
+    /// The prepared certificate of the highest sequence number that may still be decided (RD-4).
     ///
-    /// A certificate from an earlier view does not count if the latest new-view ends below its
-    /// number, because its batch cannot have been decided.
+    /// A new-view carries over every batch that may have been decided in an earlier view. So we
+    /// ignore a certificate from an earlier view whose sequence number is above all that the latest
+    /// new-view covers.
     pub fn highest_open_prepared(&self) -> Option<&Verified<PreparedCertificate>> {
         self.certificates
             .all_prepared()
@@ -168,9 +171,10 @@ impl Agreement {
 
 /// Whether a log has a vote before the new-view of its view, and so has lost data (ST-6).
 ///
-/// A replica votes only in a view that it has entered, so an intact log has the new-view first.
-/// Without the new-view, the replay would give the vote to the vote guard but not to a slot, and a
-/// primary would try to propose the same number again.
+/// A replica votes only in a view that it has entered, so an intact log has the new-view first. If
+/// we went on without the new-view, the replay would remember the vote as signed, but would not
+/// restore it as part of the current view. A primary would then try to propose the same sequence
+/// number again.
 fn lacks_new_view(records: &[Record]) -> bool {
     let mut entered = View::FIRST;
     for record in records {

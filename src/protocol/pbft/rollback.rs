@@ -13,7 +13,9 @@ use quorate_message::{
 
 /// # A log that has lost data
 impl Agreement {
-    /// Halts if a peer shows a vote of this replica that its log should have, and lacks.
+    /// Checks this replica's log against `answer`, in which a peer shows the latest votes that it
+    /// knows. Halts if one of them is our own vote, and the log lacks it although it should have
+    /// it.
     pub fn compare_log_with(&mut self, answer: &VerifiedStartAnswer) {
         // Once we have begun to vote, we forget old votes. We could then mistake a forgotten vote
         // in an answer for one that the log has lost.
@@ -56,19 +58,22 @@ impl Agreement {
             VoteKind::ViewChange => vote.view > self.view(),
             // Our new-view for the current view stays in the log.
             VoteKind::NewView => vote.view >= self.view(),
-            // Votes in a reserved range are sent before they are synced, so even an intact log may
-            // lack them after a crash. The vote guard abstains there instead.
+            // Pre-prepares and prepares may be sent before they are synced, so even an intact log
+            // may lack the latest ones after a crash. That is no reason to halt, because we abstain
+            // from the sequence numbers where it is possible.
             VoteKind::PrePrepare | VoteKind::Prepare if may_be_unlogged => false,
             // The log drops the votes up to the stable checkpoint.
             VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > self.stable(),
-            // This includes the first checkpoint of a new epoch, which may be our only vote so far.
+            // The log keeps a checkpoint vote until that checkpoint is both stable and certified.
+            // So we also check our vote for a new epoch's first checkpoint, which is stable from
+            // the beginning. It may be our only vote in the epoch so far.
             VoteKind::Checkpoint => self.checkpoints.is_open(vote.seq),
         };
         must_be_logged && self.vote_guard.signed_digest(vote) != Some(shown.digest)
     }
 }
 
-/// A signed vote that a peer has shown us in its start answer.
+/// A signed vote that a peer has shown us, so that we can check our log before we begin to vote.
 struct ShownVote {
     by: ReplicaId,
     id: VoteId,
@@ -81,7 +86,8 @@ impl ShownVote {
     }
 }
 
-/// Returns all votes that a start answer shows, including those inside its certificates.
+/// Returns all votes in a peer's answer to the query that we send before we begin to vote,
+/// including the votes inside its certificates.
 fn shown_votes(answer: &VerifiedStartAnswer, committee: Committee) -> Vec<ShownVote> {
     let mut votes = Vec::new();
     if let Some(certificate) = &answer.stable {

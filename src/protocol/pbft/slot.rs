@@ -1,4 +1,4 @@
-//! A slot: the proposal and the votes for one number in the current view.
+//! A slot: the proposal and the votes for one sequence number in the current view.
 //!
 //! Whether the slot is prepared or committed is computed from these, never stored.
 
@@ -8,7 +8,7 @@ use quorate_message::{
     Commit, CommitCertificate, PrePrepare, Prepare, PreparedCertificate, Signed, Verified,
 };
 
-/// The proposal and the votes for one number in the current view.
+/// The proposal and the votes for one sequence number in the current view.
 #[derive(Clone, Default, Debug)]
 pub struct Slot {
     pub(crate) proposal: Option<Verified<Signed<PrePrepare>>>,

@@ -1,4 +1,4 @@
-//! Counts the votes of replicas for one number, or for one checkpoint.
+//! Counts the votes of replicas for one sequence number, or for one checkpoint.
 
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_message::{Reject, Signed, Verified, Vote};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// count for their digests, so the order in which they arrive does not matter.
 const MAX_VOTES_PER_REPLICA: usize = 2;
 
-/// The votes for one number in one view, or for one checkpoint.
+/// The votes for one sequence number in one view, or for one checkpoint.
 #[derive(Clone, Debug)]
 pub struct Tally<T> {
     votes: BTreeMap<ReplicaId, Vec<Verified<Signed<T>>>>,

@@ -126,7 +126,8 @@ impl Agreement {
     /// Records the pre-prepares of this replica's own new-view one by one.
     ///
     /// Compacting the log keeps only the latest new-view. With records of their own, the
-    /// pre-prepares stay in the log until their numbers are stable, like all other votes.
+    /// pre-prepares stay in the log until a stable checkpoint covers their sequence numbers, like
+    /// all other votes.
     pub(crate) fn persist_own_proposals(&mut self, new_view: &EnteredView) {
         if new_view.body.by == self.id {
             let stable = self.stable();
@@ -137,7 +138,7 @@ impl Agreement {
     }
 
     /// Handles a new-view. The verifier has checked that it follows from a quorum of view-changes
-    /// (VC-11). That proves the view, so we enter it even if we have not asked for it.
+    /// (VC-11). That proves the view, so we enter it even if we have sent no view-change for it.
     pub fn on_new_view(&mut self, new_view: Verified<Signed<NewView>>) -> Result<(), Reject> {
         let NewView { view, by, .. } = new_view.body;
         self.require_other(by)?;
@@ -160,7 +161,8 @@ impl Agreement {
         Ok(())
     }
 
-    /// Enters a view, and votes on its chosen batches again (VC-12).
+    /// Enters a view, and votes again on the batches that its new-view carries over from earlier
+    /// views (VC-12).
     ///
     /// That includes batches that we have executed, because a replica that has not decided them may
     /// need our votes for its quorum. [`Agreement::skip_votes_on_decided`] can save most of these
@@ -175,8 +177,8 @@ impl Agreement {
         // not know yet that it must refuse votes in lower views.
         self.vote_guard.enter_view(entered.body.view);
 
-        // A replica that is still starting needs its old votes, to compare them with the copies
-        // that its peers hold (ST-5).
+        // A restarted replica that does not vote yet must keep its old votes. It compares them with
+        // the copies that its peers hold, to check whether its log has lost data (ST-5).
         if self.may_vote() {
             self.vote_guard.forget_left_views();
         }
@@ -198,8 +200,8 @@ impl Agreement {
 
     /// Accepts the proposals of the new-view, as far as they are in the window.
     ///
-    /// Their batches are not checked again. A chosen batch may already be decided, so we must not
-    /// refuse it, even if its timestamp looks too old by now (NC-7).
+    /// Their batches are not checked again. A batch that the new-view carries over may already be
+    /// decided, so we must not refuse it, even if its timestamp looks too old by now (NC-7).
     pub(crate) fn accept_chosen(&mut self) {
         for proposal in self.views.unaccepted_chosen(self.stable(), self.window_end()) {
             self.accept_proposal(proposal);
@@ -216,7 +218,8 @@ impl Agreement {
         self.settled = self.certificates.decided_through();
     }
 
-    /// Casts the skipped votes that a peer needs, because it has decided only up to this number.
+    /// Casts the skipped votes that a peer needs, because it has decided only up to this sequence
+    /// number.
     pub fn on_peer_progress(&mut self, decided_through: Seq) {
         if decided_through < self.settled {
             self.settled = decided_through;

@@ -23,10 +23,11 @@ enum ViewStatus {
 /// The state of the normal case in the current view.
 struct Active {
     slots: BTreeMap<Seq, Slot>,
-    /// The next number that this replica proposes as primary.
+    /// The next sequence number that this replica proposes as primary.
     next_seq: Seq,
-    /// The last number that the new-view covers. Up to this number, the replica accepts only the
-    /// batches that the new-view has chosen (NC-7).
+    /// The last sequence number that the new-view covers. Up to this number, the replica accepts
+    /// only the batches that the new-view lists, because they may have been decided in an earlier
+    /// view (NC-7).
     chosen_up_to: Seq,
 }
 
@@ -40,7 +41,7 @@ impl Active {
 #[derive(Default)]
 struct Changing {
     /// Votes for the awaited view that arrived before its new-view. There is at most one prepare
-    /// and one commit from each member for each number of the window.
+    /// and one commit from each member for each sequence number of the window.
     early_votes: BTreeMap<(VoteId, ReplicaId), EarlyVote>,
 }
 
@@ -59,7 +60,8 @@ pub struct Views {
     committee: Committee,
     /// The checkpoint with which the epoch began.
     start: Seq,
-    /// The current view, or the one that this replica has asked for.
+    /// The current view. During a view change, this is the view for which this replica has sent its
+    /// view-change.
     current: View,
     status: ViewStatus,
     /// The new-view of the view entered last; none for view 0.
@@ -82,7 +84,8 @@ impl Views {
         }
     }
 
-    /// Returns the current view, or the one that this replica has asked for.
+    /// Returns the current view. During a view change, this is the view for which this replica has
+    /// sent its view-change.
     pub fn current(&self) -> View {
         self.current
     }
@@ -143,12 +146,12 @@ impl Views {
         }
     }
 
-    /// Returns the slot of a number, if it exists.
+    /// Returns the slot (the proposal and votes) of a sequence number, if it exists.
     pub fn slot(&self, seq: Seq) -> Option<&Slot> {
         self.active()?.slots.get(&seq)
     }
 
-    /// Returns the slot of a number within the window, after creating it if it is missing.
+    /// Returns the slot of a sequence number within the window, after creating it if it is missing.
     ///
     /// Panics if this replica has not entered its view.
     pub(crate) fn slot_mut(&mut self, seq: Seq) -> &mut Slot {
@@ -163,13 +166,13 @@ impl Views {
         Some(self.slot_mut(seq))
     }
 
-    /// Returns the slots from a number on; none during a view change.
+    /// Returns the slots from the sequence number `first` on; none during a view change.
     pub fn slots(&self, first: Seq) -> impl DoubleEndedIterator<Item = (Seq, &Slot)> {
         let slots = self.active().into_iter().flat_map(move |active| active.slots.range(first..));
         slots.map(|(seq, slot)| (*seq, slot))
     }
 
-    /// Returns the digests of the accepted proposals from a number on.
+    /// Returns the digests of the accepted proposals from the sequence number `first` on.
     pub fn accepted(&self, first: Seq) -> impl DoubleEndedIterator<Item = (Seq, Digest)> {
         self.slots(first).filter_map(|(seq, slot)| Some((seq, slot.digest()?)))
     }
@@ -181,13 +184,13 @@ impl Views {
         assert!(earlier.is_none(), "a replica accepts one proposal for each view and number");
     }
 
-    /// Returns the next number that this replica proposes as the primary.
+    /// Returns the next sequence number that this replica proposes as the primary.
     pub(crate) fn next_seq(&self, executed: Seq) -> Option<Seq> {
-        // A state transfer may have skipped numbers that this replica never proposed.
+        // A state transfer may have skipped sequence numbers that this replica never proposed.
         Some(self.active()?.next_seq.max(executed.next()))
     }
 
-    /// Notes that this primary has proposed a number.
+    /// Notes that this primary has proposed a batch for `seq`.
     pub(crate) fn note_proposed(&mut self, seq: Seq) {
         if let Some(active) = self.active_mut() {
             active.next_seq = active.next_seq.max(seq.next());
@@ -229,8 +232,8 @@ impl Views {
         self.view_changes.retain(|_, view_change| view_change.body.view > view);
     }
 
-    /// Returns the last number that a new-view covers: the number of its last chosen batch, or of
-    /// its checkpoint if it has chosen none.
+    /// Returns the last sequence number that a new-view covers: that of the last batch which it
+    /// carries over from earlier views, or that of its checkpoint if it carries over none.
     pub fn chosen_by(&self, new_view: &EnteredView) -> Seq {
         if let Some(last) = new_view.body.pre_prepares.last() {
             return last.body.seq;
@@ -238,13 +241,14 @@ impl Views {
         new_view.stable().map_or(self.start, |certificate| certificate.seq())
     }
 
-    /// Whether the primary is free to propose a batch of its own choice for a number. That is so
-    /// only above the numbers that its new-view covers, and never during a view change.
+    /// Whether the primary is free to propose a batch of its own choice for a sequence number. That
+    /// is so only above the numbers that its new-view covers, and never during a view change.
     pub fn is_free(&self, seq: Seq) -> bool {
         self.chosen_up_to().is_some_and(|last| seq > last)
     }
 
-    /// Returns the last number that the current new-view covers; none during a view change.
+    /// Returns the last sequence number that the current new-view covers; none during a view
+    /// change.
     pub(crate) fn chosen_up_to(&self) -> Option<Seq> {
         self.active().map(|active| active.chosen_up_to)
     }
@@ -266,8 +270,8 @@ impl Views {
 
     /// Whether a batch that was prepared in some view is now known not to have been decided there.
     ///
-    /// A new-view covers every number that was decided in an earlier view. So if the latest
-    /// new-view ends below this number, no earlier view has decided a batch for it.
+    /// A new-view covers every sequence number that was decided in an earlier view. So if the
+    /// latest new-view ends below this number, no earlier view has decided a batch for it.
     pub fn is_ruled_out(&self, prepared_in: View, seq: Seq) -> bool {
         self.entered()
             .is_some_and(|entered| prepared_in < entered.body.view && seq > self.chosen_by(entered))
@@ -278,7 +282,8 @@ impl Views {
         self.entered.as_ref()
     }
 
-    /// Returns the view entered last. This replica may have asked for a later one since.
+    /// Returns the view entered last. This replica may have sent a view-change for a later one
+    /// since.
     pub fn last_entered(&self) -> View {
         self.entered.as_ref().map_or(View::FIRST, |entered| entered.body.view)
     }

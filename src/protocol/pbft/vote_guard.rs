@@ -67,8 +67,8 @@ impl VoteGuard {
         !(is_reservable && self.must_abstain(vote.view, vote.seq))
     }
 
-    /// Whether this replica may have sent a pre-prepare or prepare for this number that its log
-    /// lacks.
+    /// Whether this replica may have sent a pre-prepare or prepare for this sequence number before
+    /// a crash, although its log lacks that vote.
     pub(crate) fn must_abstain(&self, view: View, seq: Seq) -> bool {
         self.unlogged.is_some_and(|unlogged| {
             view == unlogged.view && unlogged.above < seq && seq <= unlogged.up_to
@@ -86,10 +86,11 @@ impl VoteGuard {
         self.signed.get(&vote).copied()
     }
 
-    /// Whether this replica prepared another digest for the number of a proposal before a restart.
+    /// Whether this replica prepared another digest for the sequence number of a proposal before a
+    /// restart.
     ///
-    /// Prepares that a crash removed from the log do not matter here: this replica does not prepare
-    /// such a number again (OP-4).
+    /// This check sees only the prepares that reached the log. That is enough, because the replica
+    /// abstains from all sequence numbers for which a crash may have erased a prepare (OP-4).
     pub(crate) fn has_prepared_other(&self, proposal: &PrePrepare) -> bool {
         let prepare = VoteId { kind: VoteKind::Prepare, ..proposal.id() };
         self.signed_digest(prepare).is_some_and(|signed| signed != proposal.digest)
@@ -118,8 +119,9 @@ impl VoteGuard {
 
     /// Remembers a vote from the log.
     pub(crate) fn remember_logged(&mut self, body: &impl Vote) {
-        // `allows` lets us repeat any remembered vote, even in the range where we must abstain.
-        // Adding a vote after that range is set would therefore bypass it.
+        // After the replay, `unlogged` is set to the range in which a crash may have erased votes,
+        // and where we must therefore abstain. But `allows` lets us repeat any remembered vote,
+        // even in that range, so adding a vote afterwards would bypass the ban.
         assert!(self.unlogged.is_none(), "only the replay of the log adds votes");
         self.remember(body);
     }
@@ -134,9 +136,10 @@ impl VoteGuard {
 
     /// Forgets the votes that this replica can never be asked to cast again.
     ///
-    /// These are votes on numbers up to the stable checkpoint, and view-changes and new-views below
-    /// the current view. The vote for that checkpoint itself stays, because a new epoch signs its
-    /// first checkpoint when that is stable already (EP-7).
+    /// These are votes on sequence numbers up to the stable checkpoint, and view-changes and
+    /// new-views below the current view. We keep our vote for the stable checkpoint itself, because
+    /// we can still be asked to sign it: an epoch's first checkpoint is stable before the members
+    /// sign it (EP-7).
     pub(crate) fn forget_settled(&mut self, stable: Seq, view: View) {
         self.signed.retain(|vote, _| match vote.kind {
             VoteKind::ViewChange | VoteKind::NewView => vote.view >= view,
@@ -153,9 +156,10 @@ impl VoteGuard {
     /// Forgets the votes of all views that this replica has left.
     ///
     /// The replica signs nothing more in those views. Forgetting them limits the remembered votes
-    /// to a few for each number of the window, even if many views pass without a stable checkpoint.
-    /// Do not call this while the replica is starting, because it still needs its old votes to
-    /// compare them with the copies that peers hold (ST-5).
+    /// to a few for each sequence number in progress, even if many views pass without a stable
+    /// checkpoint. Do not call this between a restart and the first vote. In that phase, the
+    /// replica checks whether its log has lost data, by comparing its old votes with the copies
+    /// that peers hold (ST-5).
     pub(crate) fn forget_left_views(&mut self) {
         let min_view = self.min_view;
         self.signed.retain(|vote, _| match vote.kind {

@@ -21,14 +21,16 @@ use crate::agreement::Mode;
 use crate::{Agreement, Output, Record, ReservableVote};
 use quorate_core::types::{Seq, View};
 
-/// The numbers for which this replica has reserved its votes in a view.
+/// A reservation is a log record which announces that this replica may vote up to some sequence
+/// number in a view. It lets the replica send pre-prepares and prepares before they are on disk, at
+/// the price of abstaining from the reserved numbers after a crash.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct VoteReservation {
-    /// How many numbers to reserve at once.
+    /// How many sequence numbers to reserve at once.
     ahead: u64,
     view: View,
-    /// The highest number on which this replica has voted. After a restart, we assume that it has
-    /// used the whole reservation.
+    /// The highest sequence number on which this replica has voted. After a restart, we assume that
+    /// it has used the whole reservation.
     used: Seq,
     /// The end of the latest reservation that is known to be on disk.
     durable: Seq,
@@ -44,9 +46,11 @@ impl VoteReservation {
         VoteReservation { ahead, ..VoteReservation::default() }
     }
 
-    /// Notes a vote, and reserves `ahead` numbers once half of the reservation is used.
+    /// Notes a vote for `seq`. Once half of the reserved sequence numbers are used, reserves the
+    /// next `ahead` numbers above `seq`, so that votes on them can also be sent without waiting for
+    /// a sync.
     ///
-    /// Returns the new end of the reservation, which is never beyond the window.
+    /// Returns the new last reserved number, which is at most `window_end`.
     fn extend(&mut self, view: View, seq: Seq, window_end: Seq) -> Option<Seq> {
         let ahead = self.ahead;
 
@@ -68,18 +72,21 @@ impl VoteReservation {
         Some(up_to)
     }
 
-    /// Handles the report that a reservation is on disk.
+    /// Handles the report that a reservation is on disk, so that votes up to `up_to` may now be
+    /// sent before their own records are synced.
     ///
-    /// The report may be from the previous epoch, whose views had the same numbers. That is
-    /// harmless: no reservation reaches beyond the end of its epoch, and we now vote only above
-    /// that.
+    /// A delayed report may be from the previous epoch, and still match `view`, because each epoch
+    /// counts its views from 0. That is harmless: its `up_to` is at most the last sequence number
+    /// of that epoch, and we now vote only on higher ones.
     fn on_durable(&mut self, view: View, up_to: Seq) {
         if self.view == view {
             self.durable = up_to.max(self.durable);
         }
     }
 
-    /// The record that a compacted log must repeat, if the reservation still matters.
+    /// The reservation record that a compacted log must keep, so that a restart still knows where
+    /// we may have cast votes that are missing from the log. None if the reservation is for another
+    /// view, or ends at or below the stable checkpoint.
     pub(crate) fn repeated(&self, view: View, stable: Seq) -> Option<Record> {
         let is_needed = self.view == view && self.recorded > stable;
         is_needed.then_some(Record::Reserved(view, self.recorded))
@@ -87,8 +94,9 @@ impl VoteReservation {
 
     /// Releases the unused part of the reservation before a clean shutdown. Returns its record.
     ///
-    /// After a clean shutdown, all votes are in the log, so the restarted replica need not abstain
-    /// from the numbers that it never used.
+    /// A restarted replica abstains from all reserved sequence numbers, because it may have sent
+    /// votes for them that its log lacks. Shrinking the reservation to the numbers that we have
+    /// really used lets the replica vote on the others after its restart.
     fn release(&mut self, view: View) -> Option<Record> {
         if self.view != view || self.used >= self.recorded {
             return None;
@@ -106,7 +114,8 @@ impl VoteReservation {
         self.recorded = up_to;
     }
 
-    /// Notes the view in which this replica starts. Returns the last number reserved in it.
+    /// Notes the view in which this replica restarts. Returns the last sequence number that it had
+    /// reserved in that view, and so may have voted on without logging the vote.
     fn start_in(&mut self, view: View) -> Seq {
         let up_to = if self.view == view { self.recorded } else { Seq::GENESIS };
         self.at_start = (view, up_to);
@@ -116,8 +125,9 @@ impl VoteReservation {
     /// Whether even an intact log may lack a pre-prepare or prepare that this replica sent before
     /// it restarted.
     ///
-    /// This is always true for views that the replica had left by then, because the log no longer
-    /// tells what was reserved in them.
+    /// That can happen because votes on reserved sequence numbers are sent before they are synced.
+    /// For views that the replica had left before the restart, we always assume so, because the log
+    /// no longer tells which numbers were reserved in them.
     pub(crate) fn may_be_unlogged(&self, view: View, seq: Seq) -> bool {
         let (view_at_start, up_to) = self.at_start;
         view < view_at_start || (view == view_at_start && seq <= up_to)
@@ -127,7 +137,8 @@ impl VoteReservation {
 /// # Vote reservations
 impl Agreement {
     /// Sends a pre-prepare or prepare. The vote leaves immediately if a reservation on disk covers
-    /// its number, and otherwise waits until its record is synced.
+    /// its sequence number, because we would then abstain from that number after a crash. Otherwise
+    /// the vote waits until its own record is synced.
     pub(crate) fn send_vote(&mut self, seq: Seq, vote: ReservableVote) {
         let view = self.view();
         if let Some(up_to) = self.vote_reservation.extend(view, seq, self.window_end()) {
@@ -147,8 +158,9 @@ impl Agreement {
         self.vote_reservation.on_durable(view, up_to);
     }
 
-    /// Prepares a clean shutdown: signs nothing more, and releases the unused reservation. So the
-    /// next start need not abstain from those numbers.
+    /// Prepares a clean shutdown: signs nothing more, and logs that the rest of the reserved
+    /// sequence numbers were never voted on. Otherwise the replica would have to abstain from those
+    /// numbers after its restart, as it does after a crash.
     pub fn stop(&mut self) {
         if self.is_halted() {
             return;
@@ -164,11 +176,12 @@ impl Agreement {
         let view = self.view();
         let up_to = self.vote_reservation.start_in(view);
         let above = match self.views.chosen_up_to() {
-            // Up to its last chosen number, the logged new-view allows only one batch for each
-            // number. A new vote there cannot differ from a lost one, so we need not abstain. View
-            // 0 has no new-view, so there this number is the start of the epoch.
+            // Up to `last_chosen`, the logged new-view has fixed the batch for each sequence
+            // number. A new vote there cannot differ from a lost one, so we need to abstain only
+            // above it. View 0 has no new-view, and there `last_chosen` is the start of the epoch.
             Some(last_chosen) => last_chosen,
-            // We have only asked for this view, and cast no vote in it. The range is empty.
+            // We have sent a view-change for this view, but have not entered it, and so have cast
+            // no vote in it. We make the forbidden range empty.
             None => up_to,
         };
         self.vote_guard.forbid_unlogged_votes(UnloggedVotes { view, above, up_to });

@@ -23,8 +23,8 @@ impl Chore {
     }
 
     /// Computes the digests of a state. They are cached in the tree's nodes, which the replica's
-    /// own copy shares. The result therefore carries no digest, which could be mistaken for the
-    /// digest of another state with the same number.
+    /// own copy shares, so the result need not carry a digest. That is also safer: the replica may
+    /// have replaced the state meanwhile, and could take the digest for that of the new state.
     pub(crate) fn hash(seq: Seq, tree: Tree) -> Chore {
         Chore::with_result(move || {
             tree.digest();

@@ -36,7 +36,7 @@ use std::sync::Arc;
 pub struct Now {
     /// Monotonic time, for timeouts.
     pub instant: Instant,
-    /// Wall-clock time, used only to propose and to check the time of batches (NC-6).
+    /// Wall-clock time, used only to set and to check the timestamps of batches (NC-6).
     pub wall: Timestamp,
 }
 
@@ -68,15 +68,19 @@ pub enum Input {
     /// A value in the state does not match the digest that was stored with it (ST-14). The states
     /// that were queued for saving have been dropped.
     WrongValue,
-    /// A [`Chore`] has hashed the state at this checkpoint, so its digest is cheap to get now.
+    /// A background task ([`Chore`]) has hashed the state at this checkpoint, so its digest is
+    /// cheap to get now.
     Hashed(Seq),
-    /// A [`Chore`] has measured the old state at this checkpoint, which we keep for somebody who
-    /// downloads it. Holds the bytes of memory that it does not share with later states (SY-3).
+    /// A background task ([`Chore`]) has measured the old state at this checkpoint, which we keep
+    /// because somebody is downloading it. Holds the bytes of memory that this state does not share
+    /// with later states (SY-3).
     Measured(Seq, u64),
-    /// A [`Chore`] has executed a batch that is not decided yet on a copy of the state (TE-1).
+    /// A background task ([`Chore`]) has speculatively executed an undecided batch on a copy of the
+    /// state (TE-1).
     Shadowed(Box<ShadowOutcome>),
-    /// A vote reservation is on disk. In this view, prepares and pre-prepares up to this number may
-    /// now be sent without waiting for a sync of the log (OP-3).
+    /// A vote reservation is on disk: a log record that says in advance that this replica may vote
+    /// in this view up to this sequence number. Such prepares and pre-prepares may now be sent
+    /// without waiting for a sync of the log (OP-3).
     Reserved(View, Seq),
     /// The connection from a peer has closed (VC-21).
     Disconnected(ReplicaId),
@@ -100,19 +104,21 @@ pub enum Input {
 /// their memory, and the storage writes the batch only once.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum Record {
-    /// This replica sent a pre-prepare. The batch is absent if a new-view chose it.
+    /// This replica sent a pre-prepare. The batch is absent if a new-view carried it over from an
+    /// earlier view.
     PrePrepare(Signed<PrePrepare>, Option<Batch>),
     /// This replica sent a prepare.
     Prepare(Signed<Prepare>),
     /// The prepared certificate for which this replica sent a commit, with its batch. The batch is
     /// absent if it is the null batch, which a new-view uses to fill a gap.
     Prepared(PreparedCertificate, Option<Batch>),
-    /// This replica executed a batch. Only a later checkpoint vote relies on this record, so no
-    /// output waits for it (ST-7).
+    /// This replica executed a batch. A restart replays these records to rebuild the state. Only a
+    /// later checkpoint vote promises that this is possible, so the batch's replies need not wait
+    /// until the record is on disk (ST-7).
     Decided(CommitCertificate, Option<Batch>),
     /// This replica sent a checkpoint.
     Checkpoint(Signed<Checkpoint>),
-    /// A checkpoint became stable. Votes on numbers up to it are obsolete.
+    /// A checkpoint became stable. Votes on sequence numbers up to it are obsolete.
     Stable(CheckpointCertificate),
     /// This replica sent a view-change.
     ViewChange(Signed<ViewChange>),
@@ -125,7 +131,8 @@ pub enum Record {
     /// checked against it (ST-12).
     Epoch(Epoch, Digest),
     /// A vote reservation: a promise that, after a crash, this replica will send no new prepare or
-    /// pre-prepare in this view up to this number. Those votes then need no sync (OP-3).
+    /// pre-prepare in this view up to this sequence number. It then cannot contradict a vote that
+    /// the crash made it forget, so those votes can be sent before they are on disk (OP-3).
     Reserved(View, Seq),
     /// This replica sent a complaint, which says that it wants to move to this view. It must stand
     /// by the complaint after a restart, because peers may have left their view on account of it
@@ -175,8 +182,9 @@ impl Record {
     }
 
     /// Whether the sync of this record can be put off for as long as no output waits for it.
-    /// Pre-prepares and prepares qualify because a reservation on disk may cover them (OP-3). If
-    /// none does, the vote's message is an output that forces the sync.
+    /// Pre-prepares and prepares qualify because they may be sent unsynced if the log has reserved
+    /// their sequence numbers in advance (OP-3). Without such a reservation, the vote's message is
+    /// an output that waits, and so forces the sync.
     fn can_sync_later(&self) -> bool {
         matches!(self, Record::PrePrepare(..) | Record::Prepare(_) | Record::Decided(..))
     }
@@ -184,9 +192,9 @@ impl Record {
 
 /// A state to write to disk in the background, in the given order.
 ///
-/// [`Input::Saved`] reports that it is there. The same write must delete saved states with
-/// higher numbers: they descend from a state that was found to be wrong, and the next start
-/// would continue from them.
+/// [`Input::Saved`] reports that it is there. The same write must delete saved states with higher
+/// numbers: they descend from a state that was found to be wrong, and a restart would continue from
+/// them.
 #[derive(Clone)]
 pub struct Save {
     /// The last executed sequence number.
@@ -211,7 +219,8 @@ pub struct Save {
 /// clients download past batches (LG-2).
 #[derive(Clone, Debug)]
 pub struct Compaction {
-    /// The stable checkpoint. Votes up to it are obsolete, and so are all records without a number.
+    /// The stable checkpoint. Votes up to it are obsolete, and so are all records without a
+    /// sequence number.
     pub below: Seq,
     /// The number of a saved state that has a checkpoint certificate. Decided batches up to it are
     /// obsolete, and so are earlier states. After a restart, this number may be lower than in an
@@ -240,7 +249,8 @@ pub enum Notice {
     Skipped(Seq, ItemKey),
     /// A batch was executed.
     Executed(Seq, Digest),
-    /// A batch set the agreed time back by this much (TM-6).
+    /// A batch set the replicated clock, which follows the timestamps of batches, back by this much
+    /// (TM-6).
     TimeSetBack(Span),
     /// An administrative command made a change, in a batch that this replica has executed, or has
     /// skipped by a state transfer (GV-7).
@@ -317,10 +327,10 @@ pub enum ViewChangeReason {
     Deadline,
     /// The primary has used up its term, the time after which every primary is replaced (VC-20).
     EndOfTerm,
-    /// `W` other replicas have complained (VC-6).
+    /// `f + 1` other replicas have complained, so at least one correct replica has (VC-6).
     Joined,
-    /// This replica is the primary, but may not propose the next number, because it may have
-    /// proposed another batch for that number before it crashed (OP-5).
+    /// This replica is the primary, but may not propose the next sequence number, because it may
+    /// have proposed another batch for that number before it crashed (OP-5).
     CannotPropose,
     /// This replica is the primary, and its process is about to stop (VC-21).
     Stopping,
@@ -398,8 +408,9 @@ impl Unsynced {
     }
 
     /// Releases the outputs without a sync if none is needed, which means that the effects contain
-    /// only notices and messages that need not wait, such as votes covered by a reservation. The
-    /// caller must already have released the outputs of all earlier effects.
+    /// only notices and messages that need not wait, such as votes whose sequence numbers the log
+    /// has reserved in advance (OP-3). The caller must already have released the outputs of all
+    /// earlier effects.
     pub fn try_release(&mut self) -> Option<Outputs> {
         (!self.needs_sync).then(|| std::mem::take(&mut self.outputs))
     }
@@ -506,8 +517,9 @@ impl Effects {
     pub fn into_parts(self) -> Parts {
         let mut parts = self.parts;
 
-        // Any output may follow from a record, so we sync before each. We also sync for a record
-        // that no reservation covers, even if nothing is sent now.
+        // Any message or other output may rely on one of the records, so the log must be synced
+        // before outputs are released. Most kinds of record, and a compaction or new keys, need a
+        // sync even if nothing is sent now.
         parts.after_sync.needs_sync = parts.compaction.is_some()
             || parts.keys.is_some()
             || !parts.records.iter().all(Record::can_sync_later)
@@ -520,7 +532,7 @@ impl Effects {
         std::mem::take(&mut self.parts.checks)
     }
 
-    /// Takes the chores, which need not wait for the disk.
+    /// Takes the background tasks (chores), which need not wait for the disk.
     pub fn take_chores(&mut self) -> Vec<Chore> {
         std::mem::take(&mut self.parts.chores)
     }
@@ -570,9 +582,9 @@ impl Effects {
         self.parts.records.push(record);
     }
 
-    /// Sends a message once all records so far are on disk. Fetches, start queries and forwarded
-    /// client requests leave immediately, because they contain no vote or claim of this replica
-    /// that a crash could make it forget.
+    /// Sends a message once all records so far are on disk. Fetches, forwarded client requests, and
+    /// the query that a restarted replica sends before it votes leave immediately, because they
+    /// contain no vote or claim of this replica that a crash could make it forget.
     pub(super) fn send(&mut self, to: To, message: PeerMessage) {
         let epoch = self.epoch;
         let queue = match message {
@@ -584,8 +596,9 @@ impl Effects {
         queue.push(Outgoing::Peer(to, epoch, Box::new(message)));
     }
 
-    /// Sends a vote without waiting for the sync. That is safe because a reservation on disk keeps
-    /// this replica from casting a different vote for the number after a crash (OP-3).
+    /// Sends a vote without waiting for the sync. That is safe because the log already has a
+    /// reservation for the vote's sequence number: a record that forbids this replica to cast a new
+    /// vote for that number in this view after a crash (OP-3).
     pub(super) fn send_reserved(&mut self, to: To, vote: ReservableVote, batch: Option<Batch>) {
         let message = match vote {
             ReservableVote::PrePrepare(proposal) => {
@@ -613,7 +626,7 @@ impl Effects {
         self.outputs().messages.push(Outgoing::Client(to, message));
     }
 
-    /// Sends messages that a peer fetched, or lacks according to its status.
+    /// Sends a peer messages that it has asked for, or that its status message shows it to lack.
     pub(super) fn answer(&mut self, to: ReplicaId, messages: Vec<PeerMessage>) {
         if !messages.is_empty() {
             self.defer_answer(DeferredAnswer::to_replica(to, self.epoch, move || messages));

@@ -52,8 +52,8 @@ impl Replica {
             Input::HandOver => self.watchdog.on_stopping(),
             Input::Stops => {
                 self.agreement.stop();
-                // Saving the state now makes the next start fast, because there is little to
-                // replay. The next start may also run a new release, which should not have to
+                // Saving the state now makes the restart fast, because there is little to replay.
+                // The restart may also be an upgrade, and the new release should not have to
                 // execute old batches exactly as this release did.
                 self.save_stable_state(0);
             }
@@ -91,8 +91,9 @@ impl Replica {
             // epoch with other members. Epoch proofs are signed by a quorum, so their sender does
             // not matter.
             VerifiedPeerMessage::Status(_) | VerifiedPeerMessage::EpochProofs(_) => true,
-            // A former member may fetch our stable checkpoint's certificate, because it needs that
-            // to know that it can shut down.
+            // A former member may fetch our stable checkpoint's certificate, because the
+            // certificate shows that the new members have the state, so that the former member can
+            // shut down.
             VerifiedPeerMessage::Fetch(Fetch::Stable(_)) => true,
             VerifiedPeerMessage::Fetch(_)
             | VerifiedPeerMessage::NextKey(_)
@@ -203,8 +204,9 @@ impl Replica {
         self.due.checkpoint_votes |= result.is_ok();
 
         // A peer that keeps repeating its vote for the checkpoint at which the epoch began must
-        // lack that checkpoint's certificate, so we send it. The peer's status would not reveal
-        // this, because that checkpoint counts as stable even without a certificate.
+        // lack that checkpoint's certificate, so we send it. The peer's periodic status message
+        // would not reveal the lack, because that checkpoint counts as stable even without a
+        // certificate.
         let is_for_start = seq == self.epoch.start() && seq == self.stable();
         if result == Err(Reject::BelowWindow) && from == by && is_for_start {
             send_stable(by, observe!(self), &mut self.out);
@@ -213,17 +215,20 @@ impl Replica {
     }
 
     fn on_status(&mut self, from: ReplicaId, status: StatusMessage) {
-        // In a new view, we skip our votes on batches that we had already decided, until a member's
-        // status shows that it needs them. We ignore statuses of other views here, because an
-        // outdated one would make us cast votes that are no longer needed.
+        // A new view agrees again on the batches that it carries over. We skip our votes on those
+        // that we had already decided, until a member's status message shows that it has not
+        // executed them. We ignore status messages of other views here, because an outdated one
+        // would make us cast votes that are no longer needed.
         if status.view == self.view() && self.epoch.committee().has(from) {
             self.agreement.on_peer_progress(status.executed);
         }
         self.sync.on_status(from, status, &self.watchdog, observe!(self), &mut self.out);
         if from == self.agreement.views().primary() {
-            // We offer waiting requests to the primary again only if the earlier offer was lost. An
-            // offer sent after `taken` may still be on its way. An offer sent after `caught_up_at`
-            // may have led to a batch that we have not executed yet, because we are behind.
+            // A backup sends the primary the IDs of its waiting requests (an offer), and repeats an
+            // offer only if it was lost. The primary has confirmed our messages up to the time
+            // `taken`, so a later offer may still be on its way. And we are only known to have
+            // executed what the others had by `caught_up_at`, so a later offer may have led to a
+            // batch that we have not executed yet.
             let taken = self.sync.deliveries.taken(from);
             let caught_up_at = self.watchdog.caught_up_at(&self.sync.peers, observe!(self));
             self.mempool.repeat_offers(taken.min(caught_up_at), observe!(self));
@@ -310,8 +315,9 @@ impl Replica {
     }
 
     pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), Reject> {
-        // The query has to wait until we have executed up to the read barrier. If lost messages
-        // hold that up, an early status makes the peers retransmit them.
+        // The query has to wait until we have executed every batch whose writes a client may
+        // already have seen (the read barrier). If lost messages hold that up, an early status
+        // message makes the peers retransmit them.
         if self.read_barrier() > Some(self.executed()) {
             self.hasten_status();
         }

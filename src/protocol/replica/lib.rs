@@ -151,7 +151,7 @@ pub struct Replica {
 /// after every input would be too costly, so `settle` only tries those that are flagged here.
 #[derive(Clone, Copy, Default)]
 struct Due {
-    /// Checking whether the replica has finished starting up, and may begin to vote.
+    /// Checking whether the replica may begin to vote, after a restart or in a new epoch.
     voting: bool,
     /// Signing the checkpoints that we have held back until enough peers agree with us on the
     /// previous checkpoint (CP-9).
@@ -168,7 +168,8 @@ struct Due {
 }
 
 impl Replica {
-    /// Handles one input. A rejected input only causes a notice.
+    /// Handles one input. If the input is rejected, the only effect is an event that reports the
+    /// rejection.
     pub fn handle(&mut self, now: Now, input: Input) -> Effects {
         // Timers assume that the time never goes back.
         self.now = Now { instant: now.instant.max(self.now.instant), wall: now.wall };
@@ -181,8 +182,8 @@ impl Replica {
         self.settle();
 
         // These steps come last, because they rely on two things that the steps above may change:
-        // the read barrier (the number that we must execute before we answer reads), and the
-        // records with which a compacted log begins.
+        // the read barrier (the sequence number that we must execute before we answer reads), and
+        // the records with which a compacted log begins.
         self.reads.answer_pending_reads(observe!(self), &mut self.out);
         self.tentative.advance_shadow(observe!(self), &mut self.out);
         self.save_stable_state(self.saving_limit());
@@ -234,7 +235,8 @@ impl Replica {
         }
     }
 
-    /// Handles one input, and does the signature checks and chores immediately.
+    /// Handles one input, and runs the resulting signature checks and background work (chores) on
+    /// the calling thread, before it returns.
     pub fn handle_synchronously<S: Scheme>(
         &mut self,
         now: Now,
@@ -281,8 +283,9 @@ impl Replica {
         self.agreement.certificates().decided_through().min(self.executed())
     }
 
-    /// Sends the next periodic status message early. A replica does this while it waits for
-    /// something, because peers respond to a status by retransmitting what it lacks.
+    /// Sends the next periodic status message early. That message tells the peers how far this
+    /// replica has got, and they respond by retransmitting what it lacks. So the replica calls this
+    /// whenever it is waiting for something.
     fn hasten_status(&mut self) {
         self.sync.peers.hasten_status(self.now.instant, self.settings.status_interval);
     }
@@ -312,8 +315,9 @@ mod invariants {
             let is_stuck = states.is_stuck() && !self.is_halted();
             inspection.holds("a state that checkpoints wait for is being saved", !is_stuck);
 
-            // Execution stays within the window, so a state above it must come from a state
-            // transfer, and we keep only one unsaved state of that kind (SY-4).
+            // We never execute beyond the window of sequence numbers on which we may vote, so a
+            // state above that window must come from a state transfer. We keep only one unsaved
+            // state of that kind (SY-4).
             let above_window = states.undurable().filter(|seq| *seq > agreement.window_end());
             inspection.at_most("unsaved states above the window", above_window.count(), 1);
         }

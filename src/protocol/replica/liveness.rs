@@ -22,7 +22,7 @@ impl Replica {
     }
 
     /// Returns the view that this replica would want if it complained now. That is the next view
-    /// whose primary has not declined its turn (VC-22).
+    /// whose primary has not declined to serve as the primary (VC-22).
     pub fn next_view(&self) -> View {
         next_view(&self.sync.peers, observe!(self))
     }
@@ -70,18 +70,19 @@ impl Replica {
         self.process_complaints();
     }
 
-    /// Complains too once `W` members have complained, because one of them is correct (VC-6).
-    /// Leaves the view once `Q` members have complained (VC-4).
+    /// Complains too once `f + 1` members have complained about the view, because at least one of
+    /// them is correct (VC-6). Leaves the view once a quorum has complained (VC-4).
     ///
-    /// Like Raft's pre-vote, a complaint is only a wish, and its sender keeps voting. So faulty
-    /// backups cannot end a view, and no correct replica leaves one alone.
+    /// Like Raft's pre-vote, a complaint only says that its sender wants a later view, and the
+    /// sender keeps voting in the current one. Since leaving takes a quorum of complaints, faulty
+    /// backups cannot end a view, and no correct replica leaves a view alone.
     pub(crate) fn process_complaints(&mut self) {
         let committee = self.epoch.committee();
         let current = self.view();
 
-        // Every view-change that we send is triggered here. A replica that is still starting must
-        // not sign one: its log may have lost prepared certificates, and a view-change has to list
-        // them all.
+        // Every view-change that we send is triggered here. A view-change has to list all of our
+        // prepared certificates. So we sign none until we may vote, because until the peers have
+        // answered after a restart, we have not checked whether our log has lost some.
         if !self.may_vote() {
             return;
         }
@@ -108,22 +109,23 @@ impl Replica {
         self.empty_batch_deadline().into_iter().chain(batching).min()
     }
 
-    /// Tells the primary the keys of the items that wait at this backup, so that it can fetch those
-    /// that it lacks (NC-2).
+    /// Sends the primary an offer: the IDs of the requests and other items that wait at this
+    /// backup. The primary then fetches those that it lacks (NC-2).
     pub(crate) fn tick_offers(&mut self) {
         if let Some(offer) = self.mempool.take_offer(observe!(self)) {
             self.out.send(To::Peer(self.agreement.views().primary()), PeerMessage::Offer(offer));
         }
     }
 
-    /// Fetches the offered items that this primary lacks.
+    /// Handles a backup's offer, which lists the IDs of the items that wait at that backup. This
+    /// primary fetches those that it lacks.
     pub(crate) fn on_offer(&mut self, from: ReplicaId, offer: &Offer) -> Result<(), Reject> {
         if !self.agreement.views().is_primary() {
             return Err(Reject::Unrequested);
         }
 
         // The backup is waiting for these items, and will complain unless it hears from us within
-        // its timeout (VC-1).
+        // its timeout. So we send our next status message early, as a sign of life (VC-1).
         self.hasten_status();
         let wanted = self.mempool.choose_offered(from, offer, observe!(self));
         if !wanted.is_empty() {
@@ -133,8 +135,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Sends the primary the items that it has asked for in response to our offer. `offered` is the
-    /// time at which we sent that offer.
+    /// Sends the primary the items that it has asked for after we offered it their IDs. `offered`
+    /// is the time at which we sent that offer.
     pub(crate) fn send_offered(
         &mut self,
         to: ReplicaId,
@@ -157,8 +159,9 @@ impl Replica {
 
     // Empty batches (CP-4).
 
-    /// Starts the watchdog's timer when the primary begins to owe empty batches, for example to
-    /// reach the last number of an epoch, and stops the timer when none are needed any more.
+    /// Starts the watchdog's timer when the cluster begins to need empty batches from the primary,
+    /// for example to use up the remaining sequence numbers of an epoch that is ending. Stops the
+    /// timer when no more are needed.
     pub(crate) fn update_empty_batch_timer(&mut self) {
         if self.watchdog.track_empty_batches(observe!(self).needs_empty_batches(), self.now.instant)
         {
@@ -176,18 +179,20 @@ impl Replica {
         {
             return is_needed.then_some(self.watchdog.last_progress());
         }
-        // Otherwise we propose empty batches slowly, one at a time. If the epoch's end waits for
-        // new voting keys, that is enough to advance the agreed time, on which the wait is
-        // measured. If it waits for replicas to save their states, the epoch's remaining numbers
-        // stay available for clients' requests.
+        // Otherwise we propose empty batches slowly, one at a time, because the epoch cannot end
+        // yet. If it waits for new voting keys, the timeout of that wait is measured by the
+        // timestamps of batches, and a few batches suffice for that. If it waits for replicas to
+        // save their states, going slowly leaves the epoch's remaining sequence numbers to clients'
+        // requests.
         let is_idle = observe!(self).highest_proposed() == self.executed();
         let pause = self.settings.view_change_timeout.halved().halved();
         (is_needed && is_idle).then(|| self.watchdog.last_progress().plus(pause))
     }
 
     /// Whether a quorum of members has little state left to save. Until then, the primary does not
-    /// hurry to the end of the epoch. A faulty member gains no power from this wait, because the
-    /// epoch cannot end before a quorum has saved its last state anyway.
+    /// rush to the end of the epoch with empty batches. A faulty member gains no power by claiming
+    /// that it has much to save, because the epoch cannot end before a quorum has saved its last
+    /// state anyway.
     fn can_quorum_save_quickly(&self) -> bool {
         let own = self.states.has_much_to_save();
         let slow = usize::from(own) + self.sync.peers.count_with_much_to_save();
@@ -201,7 +206,8 @@ impl Replica {
 
     // Evidence (EV).
 
-    /// Keeps evidence, and sends it to all peers if it is new (EV-1).
+    /// Keeps evidence that a replica has signed conflicting messages, and sends it to all peers if
+    /// it is new (EV-1).
     pub(crate) fn report_evidence(&mut self, evidence: Option<Verified<Evidence>>) {
         let Some(evidence) = evidence else { return };
         if self.on_evidence(&evidence).is_ok() {

@@ -69,7 +69,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Begins the last of these epochs. Fetches the state at its start if this replica lacks it.
+    /// Begins the last of the proven epochs. Fetches the state with which that epoch begins if this
+    /// replica lacks it.
     pub(crate) fn begin_epoch(
         &mut self,
         epoch_proofs: Vec<VerifiedEpochProof>,

@@ -15,13 +15,13 @@ use quorate_message::{ActiveEpoch, Batch, BatchItem, CommitCertificate, Verified
 use quorate_pbft::{Agreement, Certificates, Views};
 use std::collections::BTreeSet;
 
-/// A backup holds unexecuted proposals of at most this many full batches (NC-13). A correct primary
-/// has less than that in progress.
+/// A backup holds unexecuted proposals of at most this many full batches (NC-13). The limit does
+/// not hinder a correct primary, which has less than that in progress.
 const MAX_HELD_BATCHES: u64 = 4;
 
 /// A backup votes ahead of its execution only while the unexecuted batches hold at most this many
-/// operations in total (NC-13). Executing this many plain puts is about the most work that a single
-/// batch may cause.
+/// operations in total (NC-13). We chose this value because executing so many plain puts takes
+/// about as long as one worst-case batch.
 const MAX_OPERATIONS_AHEAD: u64 = 8_192;
 
 /// A read-only view of a replica. Nothing in it can sign, send or write.
@@ -34,7 +34,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) awaits_next_epoch: bool,
     pub(crate) is_in_transfer: bool,
     pub(crate) executed: Seq,
-    /// The highest executed number with a commit certificate.
+    /// The sequence number up to which this replica has executed the batches, and can prove them to
+    /// others with commit certificates.
     pub(crate) provable_through: Seq,
     pub(crate) window_end: Seq,
     pub(crate) view_change_timeout: Span,
@@ -65,8 +66,9 @@ impl<'a> Observation<'a> {
         self.epoch.committee().view_for_clients(self.views.current())
     }
 
-    /// Returns how long the slowest supported link needs to send this many bytes to all other
-    /// members. Returns `None` if that time is too short to delay a view change (TR-6, TR-8).
+    /// Returns how long it takes to send this many bytes to all other members over the slowest
+    /// supported network. Returns `None` if that is at most a quarter of the configured view-change
+    /// timeout, and thus too short to delay a view change (TR-6, TR-8).
     pub(crate) fn long_broadcast(&self, bytes: usize) -> Option<Span> {
         let time = transfer_time(bytes as u64).times(self.epoch.committee().size() as u64 - 1);
         (time > self.settings.view_change_timeout.halved().halved()).then_some(time)
@@ -125,11 +127,12 @@ impl<'a> Observation<'a> {
     /// Without a limit, a faulty primary could get a whole window of large batches prepared, and
     /// resign. Its successor would have to fetch them all, and would run out of time.
     ///
-    /// The next number to execute is exempt from the limit. Otherwise later proposals that arrive
-    /// first could use up the room, and block execution.
+    /// The next sequence number to execute is exempt from the limit. Otherwise later proposals that
+    /// arrive first could use up the room, and block execution.
     pub(crate) fn has_room_for_proposal(&self, seq: Seq) -> bool {
-        // A replica that fetches a state executes nothing, but the others may need its votes. So
-        // batches up to a certified checkpoint count as done.
+        // A replica that fetches a state executes nothing, but the others may need its votes. If we
+        // counted from its last executed batch, it would soon reach the limit and stop voting. So
+        // batches up to a certified checkpoint do not count.
         let done = self.executed.max(self.states.highest_certified());
         let limit = self.epoch.parameters.batch_bytes.saturating_mul(MAX_HELD_BATCHES);
         seq <= done.next() || self.proposed_bytes_above(done) < limit
@@ -157,15 +160,15 @@ impl<'a> Observation<'a> {
 
     /// Maximum batches that a correct primary has in progress.
     ///
-    /// The limit is higher at the end of an epoch, when the primary fills the remaining numbers
-    /// with mostly empty batches. Batches that are in progress together share the syncs of the log,
-    /// so the epoch ends sooner, and clients wait less.
+    /// The limit is higher at the end of an epoch, when the primary fills the remaining sequence
+    /// numbers with mostly empty batches. Batches that are in progress together share the syncs of
+    /// the log, so the epoch ends sooner, and clients wait less.
     pub(crate) fn pipeline(&self) -> u64 {
         let factor = if self.epoch_end().is_some() { 8 } else { 1 };
         self.settings.pipeline.saturating_mul(factor)
     }
 
-    /// The highest number with an accepted proposal or a commit certificate.
+    /// The highest sequence number with an accepted proposal or a commit certificate.
     ///
     /// Votes do not count here: a faulty replica can vote on any number.
     pub(crate) fn highest_proposed(&self) -> Seq {
@@ -174,7 +177,7 @@ impl<'a> Observation<'a> {
         proposed.max(decided).unwrap_or_default().max(self.executed)
     }
 
-    /// The highest number with a proposal or a vote.
+    /// The highest sequence number with a proposal or a vote.
     pub(crate) fn highest_seen(&self) -> Seq {
         let slots = self.views.slots(Seq::GENESIS).next_back().map(|(seq, _)| seq);
         let decided = self.certificates.last_decided();
@@ -187,19 +190,20 @@ impl<'a> Observation<'a> {
 
     // The end of the epoch.
 
-    /// The last number of this epoch, once execution has fixed it (EP-16). The window ends there.
+    /// The last sequence number of this epoch, once an executed batch has determined it (EP-16). No
+    /// replica votes beyond that number.
     pub(crate) fn epoch_end(&self) -> Option<Seq> {
         let configuration = self.executor.configuration();
 
-        // We have executed the last number, so the state describes the next epoch already.
+        // We have executed the epoch's last batch, so the state describes the next epoch already.
         if configuration.epoch > self.epoch.number() {
             return Some(configuration.start);
         }
         self.executor.plan_of(self.epoch.number())?.end()
     }
 
-    /// Whether this replica may have executed the last number of the epoch. If so, it must no
-    /// longer answer clients in the name of this epoch, because the next one may have begun.
+    /// Whether this replica may have executed the last batch of the epoch. If so, it must no longer
+    /// answer clients in the name of this epoch, because the next one may have begun.
     ///
     /// After disk damage, a replica can restart with a state below a checkpoint that it has signed.
     /// It cannot tell whether that checkpoint was the epoch's last, so it assumes so (ST-12).
@@ -208,7 +212,8 @@ impl<'a> Observation<'a> {
             || self.agreement.own_checkpoint_votes().any(|vote| vote.body.seq > self.executed)
     }
 
-    /// Whether the epoch needs further batches, even empty ones, to reach its end (CP-4).
+    /// Whether the epoch needs further batches, even empty ones, to reach its last sequence number
+    /// (CP-4).
     ///
     /// Once its last checkpoint has a certificate, further batches would not help.
     pub(crate) fn needs_empty_batches(&self) -> bool {
@@ -216,7 +221,8 @@ impl<'a> Observation<'a> {
             Some(end) => end > self.states.highest_certified(),
             None if self.lacks_first_checkpoint(self.executed) => true,
             // The epoch's end is not fixed until the members have announced new keys, or a timeout
-            // has passed. That timeout is measured in agreed time, which only batches advance.
+            // has passed. That timeout is measured by the timestamps of executed batches, so
+            // without further batches it would never expire.
             None => self.executor.plan_of(self.epoch.number()).is_some_and(NextEpoch::is_ending),
         }
     }
@@ -233,8 +239,9 @@ impl<'a> Observation<'a> {
 
     /// Whether this replica answers reads at all (RD-5).
     pub(crate) fn may_answer_reads(&self) -> bool {
-        // A read must wait for every batch that this replica may have committed (the read barrier).
-        // Until it may vote, a restarted replica does not know which batches those are.
+        // A read must wait for every batch for which this replica may have sent a commit. A
+        // restarted replica works out which batches those are from its log and its peers' answers,
+        // and only has all the answers that it needs by the time it may vote.
         let knows_barrier = self.may_vote;
         let trusts_state = !self.is_in_transfer && !self.states.is_diverged();
 

@@ -13,8 +13,8 @@ impl Replica {
     /// Handles a request that the client sent itself.
     ///
     /// For operations that were already executed, the client gets the stored results again (CL-1).
-    /// If any operation may still be executed, the request enters the pool, and a backup offers it
-    /// to the primary (NC-2).
+    /// If any operation may still be executed, the request enters the pool, and a backup tells the
+    /// primary about it, in case the primary has not received it (NC-2).
     pub(crate) fn on_request(
         &mut self,
         from: ClientProcess,
@@ -29,9 +29,9 @@ impl Replica {
         }
         let open = self.executor.require_open(body);
         if open == Err(Reject::UnknownClient) {
-            // The client's key may be new, and unknown to us only because we are behind. So before
-            // we tell the client, we wait until we have caught up as far as a read requires
-            // (CL-12).
+            // The client's key may be new, and unknown to us only because we are behind. So we
+            // queue the refusal like a read, which waits until we have executed every batch that we
+            // have sent a commit for (CL-12).
             let _ = self.on_query(from, Query::Refusal(body.key, body.first));
         }
 
@@ -66,10 +66,11 @@ impl Replica {
         from: ReplicaId,
         next: Verified<Signed<NextKey>>,
     ) -> Result<(), Reject> {
-        // A replica may report a lost disk only some time after its previous loss, and the
-        // primary's clock decides whether that time has passed. A backup's clock may be ahead, so
-        // the backup subtracts the allowed clock skew. Otherwise it could wait for an announcement
-        // that a correct primary cannot order yet, and depose that primary (EP-6).
+        // An announcement that reports a lost disk is valid only if a minimum interval has passed
+        // since that replica's previous loss, and the primary's clock decides whether it has. A
+        // backup's clock may be ahead, so the backup subtracts the allowed clock skew. Otherwise it
+        // could wait for an announcement that a correct primary cannot order yet, and depose that
+        // primary (EP-6).
         let tolerance = if self.agreement.views().is_primary() {
             Span::ZERO
         } else {

@@ -56,10 +56,11 @@ pub struct ReplicaSettings {
     pub vote_reservation: u64,
     /// Bytes of executed batches after which the state is saved (CP-7).
     ///
-    /// At a start, the replica executes all batches since the last saved state again. A lower value
-    /// makes the start faster, but the replica writes more to disk.
+    /// After a restart, the replica executes all batches since the last saved state again. A lower
+    /// value makes the restart faster, but the replica writes more to disk.
     pub replay_bytes: u64,
-    /// The replica sends tentative replies while agreement usually takes at least this long (TE-5).
+    /// If agreement usually takes at least this long, the replica sends tentative replies: results
+    /// of batches that it has executed speculatively, before they are decided (TE-5).
     pub tentative_threshold: Span,
 }
 

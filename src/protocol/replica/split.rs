@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Who has signed which digest for one checkpoint.
 type Signers = BTreeMap<Digest, BTreeSet<ReplicaId>>;
 
-/// What the signatures that one replica holds say about a split.
+/// A checkpoint on which the replicas disagree so much that no digest can get a quorum (a split),
+/// as far as the signatures that one replica holds show.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Split {
     /// The last checkpoint on which a quorum has agreed.
@@ -23,12 +24,14 @@ pub struct Split {
     /// The replicas that have signed the last checkpoint of the window. They cannot change sides
     /// any more, because a replica signs each checkpoint only once.
     pub signed_last: BTreeSet<ReplicaId>,
-    /// Whether every checkpoint of the window is split, so that the window can never move.
+    /// Whether every checkpoint in the window of sequence numbers is split. The window only moves
+    /// when one of its checkpoints gets a quorum, so the cluster then cannot get past it.
     pub is_final: bool,
 }
 
 impl Replica {
-    /// Returns the split, if there is one. This reads all votes on checkpoints.
+    /// Returns the latest checkpoint on which no digest can get a quorum any more, if there is one.
+    /// This reads all votes on checkpoints.
     pub fn split(&self) -> Option<Split> {
         let certified = self.highest_certified();
         let mut checkpoints: BTreeMap<Seq, Signers> = BTreeMap::new();

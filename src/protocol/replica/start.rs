@@ -29,7 +29,7 @@ use quorate_state::{Base, RawService, Tree};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The inputs of a start, besides the contents of the disk.
+/// What a replica needs to start, besides the contents of the disk.
 pub struct StartOptions {
     pub id: ReplicaId,
     pub settings: ReplicaSettings,
@@ -43,7 +43,8 @@ pub struct StartOptions {
     /// A secure source of random bytes.
     pub random: RandomBytes,
     pub service: Arc<dyn RawService>,
-    /// A random number, new for each start.
+    /// A random number that is new each time the process starts, so that peers' answers to an
+    /// earlier run cannot be replayed.
     pub nonce: Nonce,
 }
 
@@ -143,9 +144,9 @@ impl Replica {
         };
         replica.restore(states, batches, decided)?;
 
-        // A cluster that was restored from a backup begins with a base state. If we lack that
-        // state, have a voting key and are not fetching a state, we must not start, because we
-        // would answer reads from an empty state (RS-6).
+        // A cluster that was restored from a backup begins with the backup's data, its base state.
+        // A replica with a voting key answers reads, so if it lacks that data and is not fetching a
+        // state, it would answer them from an empty state. We refuse to start instead (RS-6).
         if replica.epochs.has_key() && replica.executor.lacks_base() && !replica.is_in_transfer() {
             return Err(StartError::NoBase);
         }
@@ -165,7 +166,8 @@ impl Replica {
         Ok((replica, effects))
     }
 
-    /// Begins the latest epoch that the cluster file proves, if the disk is older (EP-9).
+    /// Begins the latest epoch for which the cluster's configuration file has a proof, if the disk
+    /// is still in an earlier epoch (EP-9).
     ///
     /// We must not ask the members of the epochs in between what came next, because they may all
     /// have left the cluster and turned faulty since.
@@ -191,8 +193,9 @@ impl Replica {
 
     // Replaying the log.
 
-    /// Restores the states, the batches and the read barrier. The agreement has already been
-    /// restored from its own records.
+    /// Restores the states, the batches, and the sequence number that must be executed before reads
+    /// are answered (the read barrier). The agreement has already been restored from its own
+    /// records.
     fn restore(
         &mut self,
         states: BTreeMap<Seq, Tree>,
@@ -221,7 +224,7 @@ impl Replica {
 
         // Before the crash, we may have sent commits that let clients see writes. The log may lack
         // the last decisions, so reads must wait for every batch that may have been decided: those
-        // that we have prepared, and those that the last new-view has chosen (RD-4).
+        // that we have prepared, and those that the last new-view has carried over (RD-4).
         let prepared = self.agreement.highest_open_prepared().map(|open| open.seq());
         let chosen = views.entered().map(|entered| views.chosen_by(entered));
         let barrier = prepared.max(chosen).unwrap_or(self.epoch.start());
@@ -234,7 +237,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Computes the states that were durable before the restart (ST-7).
+    /// Rebuilds the checkpoint states from before the restart, by loading the saved states and
+    /// replaying the logged batches (ST-7).
     ///
     /// Usually there is one saved state, at or below the stable checkpoint. There may also be a
     /// later one, which was fetched or is the last of the epoch. Peers may still need the stable
@@ -246,7 +250,7 @@ impl Replica {
     ) -> Result<(), StartError> {
         if let Some((&first, _)) = states.range(..=self.stable()).next_back() {
             // If the log still has batches that this saved state covers, it was not compacted after
-            // the save, as happens with the save at shutdown. We compact it now, or each start
+            // the save, as happens with the save at shutdown. We compact it now, or each restart
             // would read those batches again.
             self.due.compaction |= decided.range(..=first).next().is_some();
             states = states.split_off(&first);
@@ -269,8 +273,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Executes the logged batches up to a number, or to the first gap. Their results were sent
-    /// before the restart, and clients that lack one ask for it.
+    /// Executes the logged batches up to the sequence number `last`, or to the first gap. We send
+    /// no replies, because a client that did not get its result before the restart will ask again.
     fn execute_again(&mut self, decided: &DecidedBatches, last: Seq) {
         for (&seq, (certificate, batch)) in decided.range(self.executed().next()..) {
             let is_in_epoch =
@@ -301,8 +305,9 @@ impl Replica {
         }
     }
 
-    /// Fetches the stable state if the disk does not reproduce it: a saved state or a batch was
-    /// damaged (ST-12), or a crash interrupted the fetch with which the epoch began.
+    /// Fetches the state of the stable checkpoint if replaying the log has not reached it. That
+    /// happens if a saved state or a batch was damaged (ST-12), or if a crash interrupted the fetch
+    /// with which the epoch began.
     fn fetch_missing_state(&mut self) {
         if self.executed() < self.stable()
             && let Some(certificate) = self.restored_certificate()
@@ -331,7 +336,8 @@ impl Replica {
         }
     }
 
-    // The start query (ST-4, ST-5).
+    // The start query: after a restart and in each new epoch, a replica asks its peers for its own
+    // latest signatures before it votes, to find out whether its disk has lost any (ST-4, ST-5).
 
     pub(crate) fn on_start_query(&mut self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
         self.epochs.on_start_query(from, &mut self.out);
@@ -345,7 +351,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Handles a peer's answer to the start query. After a quorum of answers, this replica votes.
+    /// Handles a peer's answer to the query that this replica sends after a restart and in each new
+    /// epoch. The replica halts if the answer shows that its log has lost votes, and otherwise may
+    /// vote once a quorum has answered.
     pub(crate) fn on_start_answer(
         &mut self,
         from: ReplicaId,
@@ -360,8 +368,9 @@ impl Replica {
         let is_first =
             self.epochs.count_start_answer(from, self.epoch.committee().quorum(), &mut self.out);
 
-        // Only the first answer of each peer counts, because a faulty peer could otherwise raise
-        // the read barrier again and again.
+        // An answer can make reads wait until we have executed a higher sequence number. Only the
+        // first answer of each peer may do so, because a faulty peer could otherwise raise that
+        // number again and again.
         if is_first {
             self.raise_barrier_for(&answer);
         }
@@ -374,8 +383,10 @@ impl Replica {
 
     /// Makes reads wait for all batches that may have been decided, as far as a peer knows (RD-4).
     fn raise_barrier_for(&mut self, answer: &VerifiedStartAnswer) {
-        // If the latest new-view has left this number out, its batch was not decided. An idle
-        // cluster might never execute that number, so reads must not wait for it.
+        // The peer has sent its highest prepared certificate. If a later new-view ends below the
+        // certificate's sequence number, the batch was not decided, because a new-view carries over
+        // all decided batches. An idle cluster might never execute that number, so reads must not
+        // wait for it.
         if let Some(certificate) = &answer.highest
             && !self.agreement.views().is_ruled_out(certificate.view(), certificate.seq())
         {
@@ -386,7 +397,8 @@ impl Replica {
         }
     }
 
-    /// Casts all votes that this replica has held back, once its start has ended.
+    /// Begins to vote if the checks that follow a restart or a new epoch are complete, and casts
+    /// all votes that this replica has held back until then.
     pub(crate) fn try_begin_voting(&mut self) {
         if !self.epochs.try_end_start(observe!(self), &mut self.out) {
             return;
@@ -401,9 +413,9 @@ impl Replica {
             self.fetch_batch(digest, Whereabouts::unknown(seq));
         }
 
-        // A restarted primary cannot propose the next number if it may already have done so before
-        // the crash. It then resigns at once, or the cluster would stand still until the backups
-        // time out (OP-5).
+        // A restarted primary cannot propose the next sequence number if it may already have done
+        // so before the crash. It then resigns at once, or the cluster would stand still until the
+        // backups time out (OP-5).
         if self.agreement.must_resign(self.executed()) {
             self.complain(self.next_view(), ViewChangeReason::CannotPropose);
         }

@@ -37,7 +37,7 @@ impl Replica {
         self.epochs.participation()
     }
 
-    /// The number of the stable checkpoint.
+    /// The sequence number of the stable checkpoint.
     pub fn stable(&self) -> Seq {
         self.agreement.stable()
     }
@@ -47,7 +47,7 @@ impl Replica {
         self.states.state(seq)
     }
 
-    /// The last executed number.
+    /// The sequence number of the last executed batch.
     pub fn executed(&self) -> Seq {
         self.executor.executed()
     }
@@ -88,8 +88,8 @@ impl Replica {
         (self.watchdog.term(), self.watchdog.term_used())
     }
 
-    /// How long a request or proposal may wait for the primary before this replica asks for a view
-    /// change (VC-2).
+    /// How long a request or proposal may wait for the primary before this replica complains
+    /// (VC-2).
     pub fn deadline(&self) -> Span {
         self.watchdog.timeouts.deadline()
     }
@@ -116,7 +116,8 @@ impl Replica {
         self.sync.is_in_transfer()
     }
 
-    /// Whether this replica has diverged and not replaced its state yet (CP-5).
+    /// Whether this replica has found its own state to be wrong, and has not replaced it yet
+    /// (CP-5).
     pub fn is_diverged(&self) -> bool {
         self.states.is_diverged()
     }
@@ -151,13 +152,14 @@ impl Replica {
         self.reads.count_streams()
     }
 
-    /// Returns the number that must be executed before a read is answered; none if reads are
-    /// refused.
+    /// Returns the sequence number that this replica must have executed before it answers a read,
+    /// or `None` if it refuses reads.
     pub fn read_barrier(&self) -> Option<Seq> {
         observe!(self).may_answer_reads().then(|| self.reads.barrier())
     }
 
-    /// The replicas that have left. They get epoch proofs and certificates, but no data.
+    /// The replicas that have been removed from the cluster. They get epoch proofs and
+    /// certificates, but no data.
     pub fn departed(&self) -> impl Iterator<Item = ReplicaId> {
         self.epoch
             .former_members()
@@ -179,7 +181,7 @@ impl Replica {
         former.iter().chain(members).map(Member::contact).chain(joining)
     }
 
-    /// The highest number for which this replica knows a checkpoint certificate.
+    /// The highest sequence number for which this replica knows a checkpoint certificate.
     pub fn highest_certified(&self) -> Seq {
         self.states.highest_certified()
     }
@@ -189,12 +191,13 @@ impl Replica {
         self.epochs.proofs()
     }
 
-    /// Whether this replica has left, and may stop (EP-13).
+    /// Whether this replica has been removed from the cluster, and may shut down (EP-13).
     pub fn is_removed(&self) -> bool {
         self.epochs.is_removed(observe!(self))
     }
 
     /// A voting key that was announced under this replica's identity key, but not by this replica.
+    /// Such a key shows that the identity key was stolen.
     pub fn foreign_key(&self) -> Option<PublicKey> {
         self.epochs.foreign_key(observe!(self))
     }
@@ -212,16 +215,17 @@ pub struct MemoryUsage {
     pub prepared: usize,
     /// Commit certificates; at most the window.
     pub decided: usize,
-    /// Batches; at most three for each number of the window.
+    /// Batches; at most three for each sequence number of the window.
     pub batches: usize,
     /// Signed votes that the double-sign protection remembers.
     pub signed_votes: usize,
     /// View-changes; at most one for each replica.
     pub view_changes: usize,
-    /// Waiting requests; at most four times the client window in each of a client's two queues.
+    /// Waiting requests; each client has a control queue and a data queue, and each queue admits at
+    /// most four times the parameter `client_window`.
     pub waiting: usize,
-    /// Fetches in progress. For each number of the window, at most two of batches and one of a
-    /// proposal.
+    /// Fetches in progress. For each sequence number of the window, at most two batches and one
+    /// proposal are being fetched.
     pub wanted: usize,
     /// States at checkpoints, checkpoint certificates, and votes on checkpoints.
     pub checkpoints: usize,

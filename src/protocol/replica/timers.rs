@@ -28,7 +28,8 @@ const TIMERS: [Timer; 13] = [
         deadline: |replica| replica.epochs.announcement_deadline(observe!(replica)),
         run: Replica::tick_announcement,
     },
-    // Only members report the ends of agreed timers.
+    // Each member reports when replicated timers, such as those of leases, have expired by its own
+    // clock. A replica that is not a member sends no reports, so it has no deadline here.
     Timer {
         deadline: |replica| replica.epoch.member(replica.id).and(replica.agreed_timers.deadline()),
         run: Replica::tick_agreed_timers,
@@ -68,8 +69,9 @@ impl Replica {
 
     fn tick_announcement(&mut self) {
         if let Some(next) = self.epochs.tick_announcement(observe!(self), &mut self.out) {
-            // We ignore it if we cannot queue our own key announcement. It was also sent to the
-            // other replicas, which judge for themselves whether it may be ordered now.
+            // It does no harm if our own pool refuses the announcement of our next voting key. The
+            // announcement was also sent to the other replicas, which judge for themselves whether
+            // it may be ordered now.
             let _ = self.on_next_key(self.id, next);
         }
     }
@@ -82,8 +84,9 @@ impl Replica {
         if let Some(report) = self.agreed_timers.tick(keys, peers, deadline, replica, &mut self.out)
         {
             let key = BatchItem::TimerReport(Signed::clone(&report)).key();
-            // We ignore it if we cannot queue our own report. It was also sent to the
-            // other replicas, which judge for themselves whether it may be ordered now.
+            // It does no harm if our own pool refuses our report of expired timers. The report was
+            // also sent to the other replicas, which judge for themselves whether it may be ordered
+            // now.
             let _ = self.on_timer_report(self.id, report);
             self.mempool.backdate(key, self.agreed_timers.report_waits_since());
         }

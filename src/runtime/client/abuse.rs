@@ -35,8 +35,9 @@ const MESSAGE_COST: Span = Span::microseconds(10);
 /// Bytes that are received and examined in a microsecond.
 const BYTES_PER_MICROSECOND: u64 = 500;
 
-/// The first suspension is short, in case a correct replica was mistaken for a faulty one. Each
-/// further one takes twice as long.
+/// How long the client disconnects a replica after its first offence. This suspension is short, in
+/// case a correct replica was mistaken for a faulty one. Each further suspension lasts twice as
+/// long.
 const MIN_SUSPENSION: Span = Span::seconds(1);
 const MAX_SUSPENSION: Span = Span::seconds(64);
 

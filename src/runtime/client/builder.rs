@@ -92,9 +92,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Calls a function with each expected message of a replica before the session checks it, for
-    /// example to show which replica is faulty. Do not rely on the content: a single replica may
-    /// misbehave.
+    /// Calls a function with each message from a replica that the client was waiting for, before
+    /// the client checks the message, for example to show which replica is faulty. Do not rely on
+    /// the content: a single replica may misbehave.
     #[doc(hidden)]
     pub fn observer(
         self,

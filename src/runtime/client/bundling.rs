@@ -12,8 +12,9 @@ use quorate_session::Done;
 use quorate_session::requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
 use std::collections::VecDeque;
 
-/// A bundle of this size is worth its own round of consensus, so it counts as full. Waiting for
-/// more bytes would only leave the replicas idle.
+/// A bundle (one request with the operations of several callers) counts as full at this size,
+/// because it is then worth its own round of consensus. Waiting for more bytes would only leave the
+/// replicas idle.
 const ENOUGH_BYTES: u64 = 512 << 10;
 
 /// If a write's caller has stopped waiting, the write is discarded once it has been queued for this
@@ -28,7 +29,8 @@ struct Write {
     reply: ReplyTo<Vec<Done>>,
 }
 
-/// Operations that wait for the next bundle (see the module's documentation).
+/// Queues the operations of several callers, and combines them into bundles. A bundle is sent as
+/// one signed request.
 pub(super) struct Bundler {
     writes: VecDeque<Write>,
     /// Operations in `writes`.
@@ -97,7 +99,8 @@ impl Bundler {
         self.bytes += write.bytes();
     }
 
-    /// Whether more operations may wait here. The limits are those of the session's queue.
+    /// Whether more operations may wait here. We apply the same limits as the `Session` applies to
+    /// its own queue of operations.
     pub(super) fn has_room(&self) -> bool {
         (self.writes.len() as u64) < MAX_WAITING_OPERATIONS
             && self.operations < MAX_WAITING_OPERATIONS
@@ -141,7 +144,8 @@ impl Bundler {
         Some(self.bundle(now))
     }
 
-    /// When a bundle is due or a caller's deadline passes, if no bundle ends before that.
+    /// When the task must next wake up, either to send a bundle or because the first caller's
+    /// deadline passes. The answer may change when a bundle in progress completes.
     pub(super) fn due(&self, now: Instant, in_progress: usize) -> Option<Instant> {
         let first = self.writes.front()?;
         // If the bundle is already due, it is waiting for a request in progress to finish. That

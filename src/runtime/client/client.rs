@@ -36,7 +36,8 @@ pub struct Client {
     pub(super) data: mpsc::Sender<Submission>,
     pub(super) began: tokio::time::Instant,
     pub(super) timeout: Duration,
-    /// The service with which a ledger re-executes batches. `None` stands for the key-value store.
+    /// The service with which a `Ledger` re-executes the cluster's batches in order to verify them.
+    /// `None` stands for the key-value store.
     #[cfg_attr(not(feature = "ledger"), allow(dead_code))]
     pub(super) service: Option<Arc<dyn RawService>>,
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,

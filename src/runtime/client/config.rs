@@ -23,7 +23,7 @@ pub struct ClientConfig {
     /// Path of the cluster's file.
     pub cluster_path: PathBuf,
     /// Path of the cluster file to which the client saves the proofs of later epochs, so that it
-    /// knows the current members at its next start.
+    /// knows the current members after a restart.
     pub followed_path: PathBuf,
     /// Addresses and keys of the replicas and clients.
     pub directory: Arc<Directory>,

@@ -20,7 +20,8 @@ pub async fn probe(client: &Client, timeout: Duration) -> bool {
     matches!(tokio::time::timeout(timeout, order_probe(client)).await, Ok(Ok(_)))
 }
 
-/// Sends the request of [`probe`], and returns the number of the batch that has executed it.
+/// Sends the request of [`probe`], and returns the sequence number of the batch that has executed
+/// it.
 pub async fn order_probe(client: &Client) -> Result<Seq, Error> {
     let empty_page = clients::query(ClientId(u32::MAX));
     match client.read_ordered(empty_page).await?.how {

@@ -38,7 +38,8 @@ pub struct Items {
     revision: u64,
     /// The items that were read and not returned yet.
     items: VecDeque<Item>,
-    /// The open request for a part. It stays open if the caller drops the future that waits for it.
+    /// The read in progress for the next page of keys. We store it here so that it continues if the
+    /// caller drops the future that waits for it.
     open: Option<Pin<Box<dyn Future<Output = Part> + Send>>>,
 }
 

@@ -383,8 +383,9 @@ impl KeyValueClient {
     }
 
     /// Returns a revision that at least one correct replica has reached, but which may not be the
-    /// latest. Finding the latest revision can take an ordered operation while others are writing.
-    /// This query doesn't need one then, so it does not count against the client's rate limit.
+    /// latest. While others are writing, the replicas report different revisions, so finding the
+    /// latest one can take a round of consensus, which counts against the client's rate limit. This
+    /// method avoids that round as long as enough replicas respond.
     #[doc(hidden)]
     pub async fn recent_revision(&self) -> Result<u64, Error> {
         self.revision_by(|responses| responses.reached(responses.revisions())).await
@@ -513,9 +514,10 @@ impl KeyValueClient {
     fn decode_done(&self, Done { seq, result }: &Done) -> Result<(Written, KvOutcome), Error> {
         let (revision, mut outcome) = decode(result)?;
         if let KvOutcome::History(page) = &mut outcome {
-            // The store derives this flag from its data, and whoever prepared a restore could have
-            // forged that data to hide the restore. So we also consult the genesis, which the
-            // cluster ID covers (HI-5).
+            // The store derives this flag from its data, and whoever prepared a restore from a
+            // backup could have forged that data to hide the restore. So we also consult the
+            // genesis (the founding configuration), which cannot be forged because the cluster ID
+            // is its hash (HI-5).
             page.is_cluster_restored |= current_epoch(&self.client).genesis().origin.is_some();
         }
         Ok((Written { revision, seq: *seq }, outcome))

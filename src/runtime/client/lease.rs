@@ -16,7 +16,8 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 /// A client that waits for a lock reads the whole queue of waiters if it has at most this many
-/// keys. Such a small read is too cheap to count against the client's rate limit (WK-2).
+/// keys. Such a small read is so cheap that it does not count against the client's rate limit for
+/// expensive operations (WK-2).
 const SHORT_QUEUE: u32 = 32;
 
 /// Pause before a retry, after too few replicas have answered.
@@ -239,8 +240,8 @@ impl KeyValueClient {
             return Ok(Place::of(name, &entry.key, &head.items, revision));
         }
         // A long queue changes so often that the replicas' latest answers rarely match. The read
-        // would then fall back to consensus, which counts against the client's rate limit (WK-2).
-        // So we read at a fixed revision, which never needs consensus (RD-9).
+        // would then fall back to consensus, where it counts against the client's rate limit
+        // (WK-2). So we read at a fixed revision, which never needs consensus (RD-9).
         let read = |range| {
             self.range(Range { revision, content: Content::Keys, ..range }, ReadMode::Quorum)
         };

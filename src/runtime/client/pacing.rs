@@ -16,17 +16,20 @@
 
 use quorate_core::types::{Instant, Span};
 
-/// Maximum bundles in progress. Further operations wait until one of them ends.
+/// Maximum bundles (requests that combine the operations of several callers) in progress. Further
+/// operations wait until one of them ends.
 pub(super) const MAX_BUNDLES: usize = 32;
 
-/// With this many bundles in progress, either the cluster is overloaded or its primary is holding
-/// them back. Backups can only notice the delay of requests that were sent to them. So from here on
-/// we send only one bundle per `OVERDUE_SPACING`, which makes the remaining slots last until the
-/// backups' deadline for the primary has passed (VC-2).
+/// With this many bundles in progress, either the cluster is overloaded or a faulty primary is
+/// delaying them. Backups replace a primary that delays a request for too long (VC-2), but they can
+/// only time requests that we have sent, and we stop sending at `MAX_BUNDLES`. So from here on we
+/// send at most one bundle per `OVERDUE_SPACING`, in order not to reach `MAX_BUNDLES` before the
+/// backups time out.
 pub(super) const USUAL_BUNDLES: usize = 16;
 const OVERDUE_SPACING: Span = Span::milliseconds(300);
 
-/// Time between two overlapping bundles if nothing queues up in the cluster.
+/// The minimum time between sending two bundles while the first is still in progress. The spacing
+/// grows when latencies show that requests are queueing in the cluster.
 const MIN_SPACING: Span = Span::milliseconds(8);
 
 /// Replaces `MIN_SPACING` in a cluster whose bundles take at least [`DISTANT_LATENCY`]. Such
@@ -35,7 +38,7 @@ const MIN_SPACING: Span = Span::milliseconds(8);
 const MIN_DISTANT_SPACING: Span = Span::milliseconds(4);
 const DISTANT_LATENCY: Span = Span::milliseconds(25);
 
-/// Maximum time between two overlapping bundles.
+/// The upper limit for that spacing between two bundles.
 const MAX_SPACING: Span = Span::milliseconds(25);
 
 /// Maximum time to wait for the callers of a finished bundle to submit their next operations. The

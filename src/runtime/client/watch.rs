@@ -16,8 +16,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// If replicas refuse a watch, but the ordered query shows that it may continue, the watch pauses
-/// for this long before it subscribes again.
+/// If replicas refuse to stream a watch's events, we fetch the next events through consensus
+/// instead. Unless that fails for good, the watch then pauses for this long before it asks for a
+/// stream again.
 const PAUSE_AFTER_REFUSALS: Duration = Duration::from_millis(200);
 
 /// The next events, and the position after them.
@@ -55,7 +56,8 @@ pub struct Watch {
     /// The events that were received and not returned yet.
     events: VecDeque<Event>,
     subscription: Option<Arc<Subscription>>,
-    /// The open request. It stays open if the caller drops the future that waits for it.
+    /// The request in progress for the next events. We store it here so that no events are lost if
+    /// the caller drops the future that waits for them.
     open: Option<OpenRequest>,
     /// Whether the stream has returned an error.
     has_failed: bool,

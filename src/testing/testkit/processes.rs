@@ -109,7 +109,7 @@ impl Processes {
         Ok(())
     }
 
-    /// Makes a replica byzantine, from its next start on.
+    /// Makes a replica byzantine the next time that its process is started.
     pub fn make_byzantine(&mut self, id: u16, behaviour: &str) {
         self.behaviours.insert(id, behaviour.to_owned());
     }
@@ -119,7 +119,7 @@ impl Processes {
         self.program = program;
     }
 
-    /// Makes a replica follow the protocol again, from its next start on.
+    /// Makes a replica follow the protocol again the next time that its process is started.
     pub fn make_honest(&mut self, id: u16) {
         self.behaviours.remove(&id);
     }
@@ -145,7 +145,7 @@ impl Processes {
     }
 
     /// How many deviations from the protocol a replica has logged. The real number may be higher,
-    /// because the replica logs only the first deviations after each start.
+    /// because the replica logs only the first deviations of each run of its process.
     pub fn deviations(&self, id: u16) -> usize {
         let log = fs::read(self.log(id)).unwrap_or_default();
         String::from_utf8_lossy(&log).matches(DEVIATION).count()

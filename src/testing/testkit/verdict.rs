@@ -16,8 +16,9 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a verdict waits for a replica that does nothing. A quorum is enough to answer a client,
-/// so the test may have ended before the last replica has seen its last request.
+/// How long the checks at the end of a test wait for a replica to make progress or to misbehave.
+/// They must wait because a quorum is enough to answer a client, so the test may have ended before
+/// the last replica has seen its last request.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A reason why a test has not passed.

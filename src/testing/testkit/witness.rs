@@ -22,8 +22,9 @@ use std::time::Duration;
 /// which the protocol compares states itself.
 const KEPT_STATES: usize = 128;
 
-/// How long to wait for a witness in another process. The timeout is generous, because the witness
-/// may have to hash large states on a busy machine.
+/// How long to wait for an answer from a `Witness`, which records a replica's recent states, in
+/// another process. The timeout is generous, because the witness may have to hash large states on a
+/// busy machine.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PROGRESS: &str = "/witness/progress";

@@ -85,9 +85,9 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             Change::Move(replica, address) => self.plan.move_member(replica.id, address),
             Change::SetParameters { to, .. } => {
                 // A parameter of a later protocol version cannot be set yet. Older releases don't
-                // know it, so newer ones must refuse it at this same point. Otherwise they might
-                // report another error from a later change in the proposal, and the replicas would
-                // diverge (EP-21).
+                // know the parameter, and refuse the proposal at this point, so newer releases must
+                // do the same. If they went on, they might return a different result, such as the
+                // error of a later change in the proposal, and the replicas would diverge (EP-21).
                 let version = self.current.parameters.protocol_version;
                 ensure(to.exist_in(version), CommandRefusal::LaterParameter)?;
                 self.plan.set_parameters(*to);
@@ -193,9 +193,10 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             ClientChange::Rotate { request, overlap } => {
                 self.require_owner(request)?;
                 let (client, record) = self.find(&request.name)?;
-                // A rotation must take effect at once, so its proposal must need no other approval.
-                // If it had to wait, it could be executed after a newer rotation, and undo that
-                // one.
+                // We accept a key rotation only in a proposal that needs no approval but the
+                // owner's, and so takes effect at once. A proposal that waited for approvals could
+                // be executed after a newer rotation, and would then replace the newer keys with
+                // older ones.
                 let waits = !self.proposal.is_some_and(ChangeProposal::is_owners_decision);
                 ensure(record.owner == request.owner && !waits, CommandRefusal::NotOwner)?;
                 self.keyed.push(client);
@@ -224,7 +225,8 @@ impl<'a, 'tree> Draft<'a, 'tree> {
     }
 
     /// Checks the combined result of all changes, and applies their side effects, such as revoking
-    /// the clients of removed parties. `plan` is the plan for the next epoch before the changes.
+    /// the clients of removed parties. `plan` holds the next epoch's members and parameters as they
+    /// were before the changes.
     pub(super) fn finish(
         mut self,
         mut plan: NextEpoch,
@@ -234,7 +236,8 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             ensure(self.admins.are_valid() && self.admins.needed > 0, CommandRefusal::Admins)?;
             entries::set_admins(&mut self.registry, &self.admins);
         }
-        // A later change of the same proposal may have admitted a replica of a removed party.
+        // Removing a party has already cancelled the admission of its new replicas. We do that
+        // again here, because a later change in the same proposal may have admitted another one.
         for name in before.names.iter().filter(|name| !self.admins.names.contains(name)) {
             self.plan.cancel_admissions(name);
         }

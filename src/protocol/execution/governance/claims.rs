@@ -56,7 +56,8 @@ fn is_true(
         | Change::Admit { replaces: Some(replica), .. }
         | Change::AddParty { replaces: Some(replica), .. } => plan.find(replica.id)? == *replica,
         Change::SetParameters { from, .. } => plan.parameters() == *from,
-        // The stated policy decides whose consent is needed.
+        // The old policy that the proposal states decides whose consent is needed, so a false
+        // statement could bypass that consent.
         Change::SetPolicy { prefix, from, .. } => registry.policy(prefix) == *from,
         Change::Client(ClientChange::SetRights { name, from, .. }) => {
             let record = find_client(registry, name)?;
@@ -65,12 +66,14 @@ fn is_true(
             }
             record.rights == *from
         }
-        // The stated owner decides how many must approve.
+        // An owner may revoke its client without further approvals, so a proposer must not be able
+        // to name itself as the owner falsely.
         Change::Client(ClientChange::Revoke { name, owner }) => {
             find_client(registry, name)?.owner == *owner
         }
-        // Ordinary writes can change which party holds a key, without making the proposal stale. So
-        // the stated holders are checked when the proposal is executed, and not here.
+        // An amendment states which party holds each key. Ordinary writes can change the holder
+        // while the proposal waits for approvals, so a check here would not last. The holders are
+        // checked when the proposal is executed instead.
         Change::AmendKeys(_) => true,
         Change::Admit { replaces: None, .. }
         | Change::AddParty { replaces: None, .. }

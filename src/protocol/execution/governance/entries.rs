@@ -28,8 +28,8 @@ const CHANGES: &str = "governance/changes";
 /// can still log them (GV-7).
 const KEPT_CHANGES: u64 = 64;
 
-/// The rate limit of proposals: an administrator may open one in each such span of agreed time
-/// (GV-6).
+/// The rate limit of proposals: an administrator may submit one new proposal per interval of this
+/// length, measured by the cluster's clock (GV-6).
 const COST: Span = Span::seconds(1);
 
 /// How many proposals an administrator may open in a burst, before the rate limit applies.
@@ -145,8 +145,8 @@ impl StoredProposal {
     }
 }
 
-/// Moves the administrators' rate limits back by the same step as the agreed time, so that no wait
-/// gets longer (TM-6).
+/// Called when the cluster's clock is set back by `step` (TM-6). Moves the timestamps in the
+/// administrators' token buckets back by the same step, so that no wait gets longer.
 pub(crate) fn set_time_back(registry: &mut Registry<'_>, step: Span) {
     registry.update_system(b"governance/author/", |value| {
         let author: Author = decode(value);

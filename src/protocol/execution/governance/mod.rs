@@ -63,9 +63,9 @@ fn find_proposal(
     id: &ProposalId,
     time: Timestamp,
 ) -> Option<StoredProposal> {
-    // The state keeps the proposals with a proposer's latest serial numbers in a ring buffer. If
-    // the proposer has skipped numbers, an older proposal may not have been overwritten, so we hide
-    // it.
+    // The state keeps a proposer's latest proposals in a ring buffer, indexed by serial number. If
+    // the proposer has skipped serial numbers, a proposal that is too old to be kept may not have
+    // been overwritten. We treat such a proposal as gone all the same.
     let next_serial = Author::load(entries, &id.proposer).next_serial;
     if id.serial < next_serial.saturating_sub(KEPT_PROPOSALS) {
         return None;
@@ -220,9 +220,9 @@ impl Governance<'_, '_> {
                 signed.votes.into_iter().filter(|vote| stored.signed.record(*vote)).collect();
             let approvers = stored.signed.voters(AdminVerdict::Approve);
             // A proposal that had enough approvals but could not be applied may be retried. Votes
-            // are public, so anybody could resubmit them and choose when it takes effect. Old votes
-            // therefore cause a retry only if an approver's own client sends them, signing with its
-            // current key (GV-4).
+            // are public, so anybody could resubmit them and choose when it takes effect. To
+            // prevent that, old votes cause a retry only if an approver's own client sends them,
+            // signing with its current key (GV-4).
             let is_retry = repeats_enough
                 && submitter.is_party_client()
                 && submitter.is_current_key(&key)
@@ -253,10 +253,11 @@ impl Governance<'_, '_> {
         let by = Approvers::Admins(proposal.id.clone(), approvers);
         match self.apply(proposal.changes.clone(), Some(proposal), by) {
             Ok(record) => {
-                // A party can rotate or revoke its own clients without approval. Such changes stay
-                // out of the short list of recent changes, where they could push out all others
-                // (GV-7). They also make no proposal stale, or a party could escape every proposed
-                // revocation by rotating a key (GV-8).
+                // A party can rotate the keys of its own clients, or revoke them, without approval
+                // and so as often as it likes. We keep such changes out of the short list of recent
+                // changes, where they could push out all others (GV-7). We also don't let them
+                // invalidate pending proposals, or a party could defeat every proposal to revoke
+                // its client by rotating that client's key (GV-8).
                 if !proposal.is_owners_decision() {
                     entries::keep_change(self.registry, &record);
                     let changed = proposal.changes.iter().flat_map(Change::subjects);

@@ -25,7 +25,8 @@ const LATEST: &str = "governance/basis";
 
 #[derive(Encode, Decode)]
 struct Entry {
-    /// The basis of proposals that are written after this change.
+    /// Identifies this entry in the log of changes. A proposal that is written while this is the
+    /// latest entry names it as its basis.
     basis: Basis,
     changed: List<Subject>,
 }
@@ -39,7 +40,7 @@ fn append(registry: &mut Registry<'_>, entry: &Entry) {
     store(registry, LATEST, &entry.basis);
 }
 
-/// Starts the log of a new or restored cluster.
+/// Starts the log of governance changes in a new or restored cluster.
 pub(crate) fn begin(registry: &mut Registry<'_>, cluster: &ClusterId) {
     append(registry, &Entry { basis: Basis::first(cluster), changed: List::default() });
 }
@@ -48,20 +49,22 @@ pub(super) fn latest(entries: &impl Entries) -> Basis {
     load(entries, LATEST).expect("the first state has a basis")
 }
 
-/// The basis of a proposal that is written for this state.
+/// Returns the latest point in this state's log of changes. A new proposal names that point as its
+/// basis, so that replicas can tell what has changed since it was written.
 pub fn basis_of(state: &State) -> Basis {
     latest(state)
 }
 
-/// Records that these subjects have changed. Every earlier proposal that depends on one of them
-/// becomes stale, even if it has not been submitted yet. `chain` is the hash chain up to the
-/// current batch.
+/// Records that these subjects (parts of the state, such as the membership) have changed. Every
+/// earlier proposal that depends on one of them becomes stale and can no longer be executed, even
+/// if it has not been submitted yet. `chain` is the hash chain up to the current batch.
 pub(crate) fn record(registry: &mut Registry<'_>, chain: Digest, changed: List<Subject>) {
     let position = latest(registry).position + 1;
     append(registry, &Entry { basis: Basis { position, chain }, changed });
 }
 
-/// Requires that nothing on which a proposal depends has changed after its basis.
+/// Requires that nothing on which a proposal depends has changed after its basis, which is the
+/// point in the log of changes at which the proposal was written.
 pub(super) fn require_fresh(
     entries: &impl Entries,
     proposal: &ChangeProposal,

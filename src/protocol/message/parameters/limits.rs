@@ -12,7 +12,8 @@ use quorate_state::work::CAP;
 /// that wait must stay well below a client's timeout.
 const MAX_OPERATION_WORK: Span = Span::seconds(10);
 
-/// Maximum bytes of a new-view. Evidence with two of them must fit into one message.
+/// Maximum bytes of a new-view. The limit is about half the maximum message size, because the
+/// evidence against a primary that has signed two conflicting new-views must fit into one message.
 const MAX_NEW_VIEW_BYTES: u64 = (wire::MAX_BYTES as u64 - (64 << 10)) / 2;
 
 /// Approximate size of a part of the state in bytes. A single large value may exceed it.
@@ -38,8 +39,8 @@ impl Parameters {
         self.bundle_bytes.saturating_add(operations).saturating_add(256)
     }
 
-    /// Maximum bytes of a new-view: `Q` view-changes with a prepared certificate for every number
-    /// of the window, and a pre-prepare for each.
+    /// Maximum bytes of a new-view: a quorum of view-changes, each with a prepared certificate for
+    /// every sequence number in the window, and a pre-prepare for each of those sequence numbers.
     pub fn max_new_view_bytes(&self, committee: Committee) -> u64 {
         let quorum = committee.quorum() as u64;
         let prepared = PROPOSAL_BYTES + 8 + (quorum - 1) * ENDORSEMENT_BYTES;
@@ -144,7 +145,7 @@ impl Parameters {
                 (1..=100).contains(&self.party_percent),
                 "the share of a party must be 1 to 100 percent",
             ),
-            // With a tiny tolerance, backups would reject the time of every batch. The cluster
+            // With a tiny tolerance, backups would reject the timestamp of every batch. The cluster
             // could then not even order the command that corrects this parameter.
             (
                 self.time_tolerance >= Span::milliseconds(100),

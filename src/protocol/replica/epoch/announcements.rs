@@ -33,8 +33,8 @@ impl Epochs {
         }
         let is_owed = if replica.awaits_next_epoch {
             // A joining replica announces its key only after it has saved a state, which takes
-            // long. Its announcement ends the epoch, and the next epoch may need its vote
-            // immediately.
+            // long. The reason is that its announcement ends the epoch, and the next epoch may need
+            // its vote immediately, which it cannot cast without a state.
             replica.epoch.committee().has(replica.id) || replica.states.has_any_state_saved()
         } else {
             // Announcements have to be ordered, and an idle cluster should stay idle. So we
@@ -84,7 +84,8 @@ impl Epochs {
     /// has announced that key.
     fn foreign_announcement(&self, replica: &Observation<'_>) -> Option<PublicKey> {
         // A replica that has lost its disk has forgotten which keys it announced, so it would take
-        // its own for a thief's. And a diverged state may plan a key that nobody announced.
+        // its own for a thief's. And if our state is known to be wrong, it may list a key that
+        // nobody announced.
         if !self.voting_keys.has_current() || replica.states.is_diverged() {
             return None;
         }
@@ -96,7 +97,8 @@ impl Epochs {
     }
 
     /// Remembers the voting key that a new epoch lists for this replica. The caller has found that
-    /// this replica lacks the key's secret, so someone else must have announced it.
+    /// this replica lacks the key's secret although it had its previous key, so we assume that
+    /// someone else has announced it.
     pub(super) fn note_foreign_key(&mut self, epoch: &ActiveEpoch) {
         let identity = self.voting_keys.identity();
         if let Some(own) = epoch.member(self.id).filter(|member| member.identity == identity) {

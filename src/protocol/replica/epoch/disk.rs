@@ -12,7 +12,7 @@ use quorate_state::{Base, Tree};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The contents of the disk at a start, as the storage has read them.
+/// The contents of the disk at startup, as the storage has read them.
 #[derive(Clone, Default)]
 pub struct RawDisk {
     /// The records of the log that are not obsolete, in order.
@@ -25,7 +25,7 @@ pub struct RawDisk {
     pub states: BTreeMap<Seq, Tree>,
 }
 
-/// The verified contents of the disk at a start.
+/// The verified contents of the disk at startup.
 pub struct DiskContents {
     pub(crate) epoch: Arc<ActiveEpoch>,
     pub(crate) records: Vec<VerifiedRecord>,
@@ -83,10 +83,10 @@ impl DiskContents {
         Ok(DiskContents { epoch, records, keys, epoch_proofs, states, base: None })
     }
 
-    /// In a cluster that was restored from a snapshot, returns its origin if the caller must load
-    /// the restored state (the base). That is so if the disk has no saved state to continue from
-    /// (RS-6), or if no checkpoint is certified yet, so that the saved state has to be computed
-    /// again (CP-10).
+    /// In a cluster that was restored from a snapshot, returns the description of that snapshot if
+    /// the caller must load the snapshot's state (the base). The base is needed if the disk has no
+    /// saved state to continue from (RS-6). It is also needed if no checkpoint is certified yet:
+    /// the saved state may then be wrong, so we compute it again from the base (CP-10).
     pub fn wanted_base(&self) -> Option<&Origin> {
         let is_certificate = |record: &VerifiedRecord| {
             matches!(record, VerifiedRecord::Agreement(quorate_pbft::Record::Stable(_), _))

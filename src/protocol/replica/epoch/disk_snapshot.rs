@@ -31,8 +31,8 @@ pub enum DiskError {
 }
 
 impl DiskSnapshot {
-    /// Takes the latest state that the log or an epoch proof certifies, all decided
-    /// batches, and for each other number above that state the prepared batch of the highest view
+    /// Takes the latest state that the log or an epoch proof certifies, all decided batches, and
+    /// for each other sequence number above that state the prepared batch of the highest view
     /// (VC-5).
     ///
     /// `log` holds the records that a restart would read, and `archive` the older records that are

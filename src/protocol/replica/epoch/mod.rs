@@ -100,7 +100,8 @@ use voting_keys::{StoredKeys, VotingKeys};
 /// Whether this replica may vote, and why not.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Participation {
-    /// The replica has started, and asks its peers for its own latest signatures (ST-4).
+    /// The replica has restarted or begun a new epoch. Before it votes, it sends a start query,
+    /// which asks its peers for its own latest signatures, to detect lost votes (ST-4).
     Starting {
         /// The nonce of the start query.
         nonce: Nonce,
@@ -128,7 +129,8 @@ pub(crate) struct Epochs {
     /// The epoch proofs from the first epoch to the current one.
     proofs: Vec<Arc<EpochProof>>,
     participation: Participation,
-    /// The nonce of the latest start query.
+    /// The nonce of the latest query in which this replica asked its peers for its own signatures
+    /// (the start query).
     start_nonce: Nonce,
     voting_keys: VotingKeys,
     announcements: Announcements,
@@ -148,9 +150,10 @@ impl Epochs {
         let id = options.id;
         let mut random = options.random;
         let stored = keys.clone().unwrap_or_else(|| {
-            // Only a founding member's first start gets the secret of a listed key, from a file
-            // that is then deleted. After a lost disk, we draw one that the epoch does not list, so
-            // we cannot vote twice (EP-5).
+            // The disk has no keys. A founding member that starts for the first time gets the
+            // secret of its voting key from a file, which is then deleted. A replica that has lost
+            // its disk generates a random key instead. The epoch does not list that key, so the
+            // replica cannot contradict the votes that it has forgotten (EP-5).
             let next = options.first_secret.unwrap_or_else(|| VotingSecret::new(random()));
             StoredKeys { epoch: epoch.number(), current: None, next }
         });
@@ -210,12 +213,13 @@ impl Epochs {
             self.note_foreign_key(epoch);
         }
 
-        // This erases all keys that are no longer listed (EP-2).
+        // Overwriting the stored keys erases the secrets of earlier voting keys, so that a later
+        // break-in cannot forge votes of past epochs (EP-2).
         out.store_keys(self.voting_keys.stored(epoch.number()));
 
         // A replica that was restored from an old copy of its disk can follow the epoch proofs into
-        // this epoch with the right key, although it has voted here before. So we send a start
-        // query at each new epoch, too, to ask the peers for such votes (ST-4).
+        // this epoch with the right key, although it has voted here before. So in each new epoch,
+        // as after a restart, we ask the peers for our latest votes before we cast any (ST-4).
         self.start_nonce = derive_nonce(self.start_nonce, epoch.number());
         self.begin_start_query(now, out);
         Agreement::new(self.agreement_options(epoch, settings))
@@ -280,7 +284,8 @@ impl Replica {
     }
 }
 
-/// The nonce for the start query of a new epoch. It is as unpredictable as the previous one.
+/// Derives the nonce for the query that a replica sends its peers before it votes in a new epoch.
+/// The nonce is as unpredictable as the previous one.
 fn derive_nonce(previous: Nonce, epoch: Epoch) -> Nonce {
     let digest = Digest::of_parts(&[&previous.0.to_le_bytes(), &epoch.0.to_le_bytes()]);
     let bytes = digest.0.first_chunk().expect("a digest is longer than a nonce");

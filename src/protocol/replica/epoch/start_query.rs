@@ -15,7 +15,9 @@ use quorate_message::{PeerMessage, Reject, StartAnswer, Verified};
 use std::collections::BTreeSet;
 
 impl Epochs {
-    /// Begins the start query, or else waits for an epoch that lists a key of this replica.
+    /// Begins to ask the peers for this replica's latest signatures (the start query), which it
+    /// must do before it votes. A replica that lacks its voting key waits for the next epoch
+    /// instead.
     pub(super) fn begin_start_query(&mut self, now: Instant, out: &mut Effects) {
         if !self.voting_keys.has_current() {
             out.notice(Notice::AwaitsNextEpoch);
@@ -46,7 +48,8 @@ impl Epochs {
         }
     }
 
-    /// Notes the start query of a peer.
+    /// Handles the query that a peer sends before it begins to vote, by repeating our own query if
+    /// that peer has not answered it yet.
     pub(crate) fn on_start_query(&mut self, from: ReplicaId, out: &mut Effects) {
         // At the beginning of an epoch, all replicas ask each other. The peer may have dropped our
         // query because it was still in the previous epoch, so we repeat it now.
@@ -68,8 +71,9 @@ impl Epochs {
         }
     }
 
-    /// Counts a start answer that the caller has found consistent with this replica's log. Returns
-    /// whether it is the first answer from that peer.
+    /// Counts a peer's answer to the query that this replica sends before it votes. The caller has
+    /// checked that the answer shows no vote that our log has lost. Returns whether it is the first
+    /// answer from that peer.
     pub(crate) fn count_start_answer(
         &mut self,
         from: ReplicaId,
@@ -84,16 +88,18 @@ impl Epochs {
         is_first
     }
 
-    /// Ends the start after a quorum of answers, once the stable state is durable. Returns whether
-    /// this replica begins to vote now.
+    /// Lets this replica vote once a quorum has answered its query for lost votes, and it can
+    /// rebuild the state of the stable checkpoint from its own disk. Returns whether this replica
+    /// begins to vote now.
     pub(crate) fn try_end_start(&mut self, replica: &Observation<'_>, out: &mut Effects) -> bool {
         let Participation::Starting { answered, .. } = &self.participation else { return false };
         if answered.len() < replica.epoch.committee().quorum() {
             return false;
         }
 
-        // We learn where the epoch ends only from the state. If we voted before we have the stable
-        // state, we could vote on numbers that belong to the next epoch (EP-16).
+        // The last sequence number of the epoch is recorded only in the replicated state. If we
+        // voted before we have the state of the stable checkpoint, we could vote on sequence
+        // numbers that belong to the next epoch (EP-16).
         if !replica.states.is_stable_state_durable() {
             return false;
         }
@@ -109,7 +115,8 @@ impl Epochs {
     }
 }
 
-/// Answers a start query. All replicas do so, also those that may not vote.
+/// Answers the query that a peer sends before it begins to vote, with that peer's latest signatures
+/// and our highest certificates. Even replicas that may not vote answer it.
 pub(crate) fn answer(
     from: ReplicaId,
     nonce: Nonce,

@@ -84,12 +84,13 @@ impl VotingKeys {
         }
     }
 
-    /// Moves on to an epoch that lists this key for the replica. See
+    /// Moves on to a new epoch, in which `listed` is this replica's voting key. See
     /// [`VotingKeys::adopt_listed_key`].
     pub(super) fn begin_epoch(&mut self, listed: Option<PublicKey>) {
         // If the new epoch does not list the key that we had prepared, we discard that key instead
         // of keeping it for a later epoch. Otherwise an old copy of our disk would hold the key of
-        // that later epoch, but none of our votes in it.
+        // that later epoch but none of our votes in it, and a replica that was restored from that
+        // copy could contradict those votes.
         if listed != Some(self.next_key) {
             self.replace_next();
         }

@@ -12,9 +12,9 @@ use quorate_message::Parameters;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-/// A batch is proposed without delay once it has as many items as half of the expected clients,
-/// clamped to this range. Half is enough, because the other clients can fill the next batch while
-/// this one is being agreed on.
+/// A batch is proposed without delay once it has as many items as half the number of clients that
+/// are expected to send a request soon, clamped to this range. Half is enough, because the other
+/// clients can fill the next batch while this one is being agreed on.
 const ENOUGH_ITEMS: RangeInclusive<usize> = 64..=256;
 
 /// A batch with this many bytes is proposed without delay.
@@ -26,7 +26,7 @@ const SMALL_BATCH_INTERVAL: Span = Span::milliseconds(5);
 
 /// Maximum items in a batch, and maximum bytes of all items together.
 pub(super) fn batch_limits(parameters: &Parameters) -> (usize, usize) {
-    /// Bytes of a batch besides its items: the time and two lengths.
+    /// Bytes of a batch besides its items: the timestamp and two lengths.
     const OVERHEAD: u64 = 64;
     let max_items = usize::try_from(parameters.batch_items).unwrap_or(usize::MAX);
     let max_bytes = parameters.batch_bytes.saturating_sub(OVERHEAD);
@@ -48,8 +48,8 @@ pub(super) struct BatchingDelay {
 impl BatchingDelay {
     /// Counts the clients that will probably send a request soon, after a batch was executed.
     ///
-    /// These are the clients that the batch has just served, and the requesters that have an item
-    /// in the pool and are not held back.
+    /// These are the clients that the batch has just served, and the senders that have an item in
+    /// the pool, unless the primary is holding them back for exceeding a limit.
     pub(super) fn count_expected_clients(&mut self, executed: &[ExecutedItem], pool: &Pool) {
         let served: BTreeSet<Requester> =
             executed.iter().map(|item| requester_of(item.key)).collect();
@@ -77,7 +77,7 @@ impl BatchingDelay {
         self.since = None;
     }
 
-    /// Whether to hold the batch for this number back until more requests arrive.
+    /// Whether to hold the batch for this sequence number back until more requests arrive.
     pub(super) fn should_delay(
         &mut self,
         seq: Seq,

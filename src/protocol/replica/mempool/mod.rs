@@ -61,8 +61,8 @@ pub(crate) struct Mempool {
     delay: BatchingDelay,
     congestion_window: CongestionWindow,
     offers: Offers,
-    /// When this replica last executed a batch or installed a fetched state. The agreed time
-    /// advances only at those moments.
+    /// When this replica last executed a batch or installed a fetched state. The replicated clock,
+    /// by which rate limits are measured, advances only at those moments.
     executed_at: Instant,
 }
 
@@ -86,7 +86,7 @@ impl Mempool {
     // Events.
 
     /// Adds a verified item. Returns false if the item is already in the pool, or if `room`, the
-    /// share of the queue that it would use, is full.
+    /// quota in its queue that it would count against, is full.
     pub(crate) fn add(&mut self, item: BatchItem, room: Room, replica: &Observation<'_>) -> bool {
         let requester = requester_of(item.key());
         let max_requests = max_requests(&replica.epoch.parameters);
@@ -96,16 +96,18 @@ impl Mempool {
     }
 
     /// A correct primary does not propose the requests of a client that has exceeded its rate
-    /// limit, and so is in debt (SC-4). Backups must not blame it for that delay, so the timers of
-    /// those requests start only when the hold ends.
+    /// limit, and so is in debt (SC-4). Backups must not blame it for that delay, so they time
+    /// those requests only from the moment at which the primary may propose them again.
     fn pause_timers_for_debt(&mut self, requester: Requester, replica: &Observation<'_>) {
         if let Some(end) = end_of_debt_hold(requester, self.executed_at, replica) {
             self.pool.delay_timers(requester, end);
         }
     }
 
-    /// Recomputes which clients are held back, because a new state may have changed their debts
-    /// against their rate limits.
+    /// Re-evaluates the clients' limits, because the new state may have changed who is over them.
+    /// All queues that the primary was holding back are released, and the scheduler checks them
+    /// again when it picks a batch. Requests of clients that exceed their rate limit do not count
+    /// as waiting for the primary until it may propose them.
     fn on_new_state(&mut self, replica: &Observation<'_>) {
         self.executed_at = replica.now;
         self.pool.end_all_holds();
@@ -206,7 +208,8 @@ impl Mempool {
         }
     }
 
-    /// Marks all items as neither proposed nor offered, because the new primary may not know them.
+    /// Marks all items as unproposed, and as not yet reported to the primary, because the new
+    /// primary may not know them.
     ///
     /// The scheduler keeps its round-robin position. If it started over and views were short, the
     /// same clients would be served first in every view, and the others never.
@@ -216,7 +219,8 @@ impl Mempool {
         self.offers = Offers::due_at(now);
     }
 
-    /// Removes announcements and timer reports, which are signed for one epoch.
+    /// Removes key announcements and timer reports, because their signatures are valid only in the
+    /// epoch that has ended.
     pub(crate) fn on_new_epoch(&mut self) {
         self.pool.remove_void_of_replicas(|_| true);
     }
@@ -248,8 +252,8 @@ impl Mempool {
         self.delay.should_delay(seq, &self.pool, agreement_time, replica)
     }
 
-    /// Returns when the primary should try again to propose `seq`, because the batching delay or
-    /// the hold on a rate-limited client ends.
+    /// Returns when the primary should try again to propose `seq`, because the wait for more
+    /// requests expires, or a rate-limited client may be served again.
     pub(crate) fn batching_deadline(
         &self,
         seq: Seq,

@@ -11,7 +11,8 @@ use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{BatchItem, Offer};
 use quorate_state::NumberStatus;
 
-/// Minimum time between two offers.
+/// Minimum time between two offers, the messages in which a backup lists its waiting items for the
+/// primary.
 const INTERVAL: Span = Span::milliseconds(10);
 
 /// The primary accepts about one forwarded request from a backup in this time, and drops any excess
@@ -22,7 +23,7 @@ const FORWARDED_BURST: Span = Span(1_024 * TIME_PER_FORWARDED.0);
 
 #[derive(Default)]
 pub(super) struct Offers {
-    /// When this backup makes its next offer.
+    /// When this backup next sends the primary the IDs of its waiting items (an offer).
     due: Option<Instant>,
     last: Option<Instant>,
     /// Items that were offered before this time are offered again.
@@ -43,15 +44,17 @@ impl Mempool {
         self.offers.due.filter(|_| self.pool.has_unproposed())
     }
 
-    /// Schedules the next offer, because there may be items that have not been offered yet.
+    /// Schedules the next message that lists this backup's waiting items for the primary (an
+    /// offer). Call this when there may be items that have not been listed yet.
     pub(crate) fn schedule_offer(&mut self, replica: &Observation<'_>) {
         if replica.is_active_backup() {
             self.offers.due = Some(self.offers.last.map_or(replica.now, |at| at.plus(INTERVAL)));
         }
     }
 
-    /// Schedules another offer of the items that were last offered before this time and are still
-    /// not proposed, because that offer must have been lost (TR-2).
+    /// Tells the primary again about the items that we last offered it before the time `before`,
+    /// and that it still has not proposed. The caller has found that offers older than that must
+    /// have been lost (TR-2).
     pub(crate) fn repeat_offers(&mut self, before: Instant, replica: &Observation<'_>) {
         self.offers.repeats_before = before;
         self.schedule_offer(replica);
@@ -77,8 +80,9 @@ impl Mempool {
         Some(Offer { sent: now, items })
     }
 
-    /// Returns the items that the primary has asked for in response to our offer at the time
-    /// `offered`. Leaves out those that we have already forwarded since that offer.
+    /// Returns the items that the primary has asked for after we sent it a list of their IDs (an
+    /// offer) at the time `offered`. Leaves out those that we have already forwarded since that
+    /// offer.
     pub(crate) fn take_offered(
         &mut self,
         offered: Instant,
@@ -93,8 +97,9 @@ impl Mempool {
 
     // As the primary.
 
-    /// Returns the offered items that the primary should fetch. It asks every backup that offers an
-    /// item, because a faulty backup could withhold the item if it were the only one asked.
+    /// Returns which of the items that a backup has listed in its offer the primary should fetch.
+    /// The primary asks every backup that offers an item, because a faulty backup could withhold
+    /// the item if it were the only one asked.
     pub(crate) fn choose_offered(
         &self,
         from: ReplicaId,
@@ -102,9 +107,10 @@ impl Mempool {
         replica: &Observation<'_>,
     ) -> Vec<ItemKey> {
         let is_wanted = |(key, is_open): &&(ItemKey, bool)| {
-            // We skip a request whose first operation is still open at the backup but not here. The
-            // backup is only behind: once it has caught up, it will offer the request again if any
-            // operation remains.
+            // `is_open` says that the request's first operation can still be executed according to
+            // the backup's state. If our state says otherwise, the backup is only behind, so we
+            // skip the request. Once the backup has caught up, it will offer the request again if
+            // any operation remains.
             self.pool.has_room(*key, Room::Of(from), max_requests(&replica.epoch.parameters))
                 && (!is_open || is_first_open(*key, replica))
         };

@@ -19,24 +19,27 @@ use quorate_message::transport::MAX_OFFERED;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Maximum key announcements or timer reports of one replica in one `Room` of its queue.
+/// Maximum waiting key announcements, or timer reports, of one replica. The limit applies
+/// separately to each quota (`Room`) of the queue.
 const MAX_ITEMS_OF_REPLICA: usize = 4;
 
-/// Once the whole pool holds this many bytes, each `Room` of a client's queue admits a request only
-/// if it is empty.
+/// Once the whole pool holds this many bytes, each quota (`Room`) of a client's queue admits only
+/// one request at a time.
 const MAX_BYTES: usize = 1 << 30;
 
-/// A backup offers the primary only the oldest unproposed items of each queue, up to this many
-/// bytes. The first item is offered even if it is larger.
+/// When a backup tells the primary which items it holds (an offer), it lists only the oldest
+/// unproposed items of each queue, up to this many bytes. The first item is listed even if it is
+/// larger.
 const MAX_OFFERED_BYTES: usize = 1 << 20;
 
 /// The replica or client that sent an item. Each has one queue.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Requester {
     /// A replica that announces a voting key. Announcements have a different queue than timer
-    /// reports, so that a primary cannot hide that it censors a key by ordering the reports.
+    /// reports. Otherwise a primary could censor a key, and hide that by ordering the same
+    /// replica's reports.
     NextKey(ReplicaId),
-    /// A replica that reports timers.
+    /// A replica that reports the expiry of replicated timers, such as those of leases.
     TimerReport(ReplicaId),
     Client(ClientId, Lane),
 }
@@ -53,15 +56,16 @@ impl Requester {
 /// Until when the primary proposes nothing from a queue.
 #[derive(Clone, Copy)]
 pub(super) enum Hold {
-    /// Until the next batch has been executed, because the client or its party has reached its
-    /// limit on work in progress (SC-2).
+    /// Until the next batch has been executed, because the client or its party (the organisation
+    /// that owns it) has reached its limit on work in progress (SC-2).
     ForProgress,
-    /// Until this time, because the client has exceeded its rate limit, and its debt must shrink
-    /// first (SC-4).
+    /// Until this time, because the client has exceeded its rate limit, and must wait for the
+    /// excess to drain (SC-4).
     Until(Instant),
 }
 
-/// The quota within a queue against which an item counts. Each room has its own limits.
+/// The quota within a queue against which an item counts. Each quota has its own limits, so that a
+/// client cannot fill the primary's queue to keep out an item that a backup forwards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Room {
     Common,
@@ -75,8 +79,8 @@ struct RoomUse {
     bytes: usize,
 }
 
-/// An item's position in the order of arrival at this replica. A backup offers the oldest items to
-/// the primary, and times how long they wait.
+/// An item's position in the order of arrival at this replica. A backup needs this order because it
+/// tells the primary about its oldest items first, and times how long they wait.
 type Arrival = u64;
 
 pub(super) fn requester_of(key: ItemKey) -> Requester {
@@ -98,7 +102,8 @@ pub struct PendingItem {
     arrival: Arrival,
     room: Room,
     bytes: usize,
-    /// When the item was last offered to the primary of this view, and last sent to it.
+    /// When this backup last told the primary of this view the item's ID (`offered`), and when it
+    /// last sent the item itself (`forwarded`).
     offered: Option<Instant>,
     forwarded: Option<Instant>,
 }
@@ -139,7 +144,7 @@ pub struct Pool {
     bytes: usize,
     unproposed_bytes: usize,
     unproposed: usize,
-    /// Cap on the bytes of the requests in one room.
+    /// Cap on the bytes of the requests in each quota (`Room`) of a client's queue.
     max_bytes_each: usize,
 }
 
@@ -158,8 +163,8 @@ impl Pool {
         }
     }
 
-    /// Adds an item, unless it waits already or its requester has no room. Returns whether it was
-    /// added.
+    /// Adds an item, unless it is in the pool already, or the quota `room` of its queue is full.
+    /// Returns whether it was added.
     pub(super) fn insert(
         &mut self,
         item: BatchItem,
@@ -226,7 +231,8 @@ impl Pool {
         self.unproposed > 0
     }
 
-    /// Returns the number of requesters that have an item, and are not held back.
+    /// Returns the number of queues that have an item, except those that the primary is holding
+    /// back because of a rate limit or too much work in progress.
     pub(super) fn unheld_requesters(&self) -> usize {
         self.queues.len() - self.held_back.len()
     }
@@ -265,7 +271,7 @@ impl Pool {
 
     /// Serves a client's sessions round-robin: finds the first session from `place` on that has an
     /// unproposed request, wrapping around after the last one, and returns its request with the
-    /// lowest number. Returns `None` if the queue is held back.
+    /// lowest number. Returns `None` if the primary must not propose from this queue for now.
     pub(super) fn next_in_round(
         &self,
         client: ClientId,
@@ -316,7 +322,8 @@ impl Pool {
         self.held_back.values().any(|hold| matches!(hold, Hold::ForProgress))
     }
 
-    /// Returns the times at which the holds on rate-limited clients end.
+    /// Returns the times from which the primary may again propose the requests of clients that have
+    /// exceeded their rate limits.
     pub(super) fn hold_deadlines(&self) -> impl Iterator<Item = Instant> {
         self.held_back.values().filter_map(|hold| match hold {
             Hold::Until(end) => Some(*end),
@@ -402,7 +409,7 @@ impl Pool {
         self.ready.insert(requester);
     }
 
-    /// Prepares the pool for a new view: no item is proposed or offered.
+    /// Prepares the pool for a new view: no item counts as proposed, or as known to the primary.
     pub(super) fn begin_view(&mut self) {
         self.forget_proposed();
         for pending in self.queues.values_mut().flat_map(|queue| queue.items.values_mut()) {
@@ -456,9 +463,10 @@ impl Pool {
         }
     }
 
-    /// Removes the requests of a session in which no operation is open, that is, can still be
-    /// executed. Only the requests that begin at or below `acknowledged` or `through` are checked,
-    /// because the later ones are unaffected.
+    /// Removes those requests of a session in which no operation can be executed any more (is
+    /// open). The client has acknowledged the request numbers up to `acknowledged`, and those up to
+    /// `through` may just have been executed. Requests that begin above both are unaffected, and
+    /// are not checked.
     pub(super) fn remove_settled(
         &mut self,
         (client, session): (ClientId, SessionId),
@@ -525,9 +533,9 @@ impl Pool {
         }
     }
 
-    /// Returns the keys to offer to the primary, and marks them as offered. Takes the oldest
-    /// unproposed items of all queues round-robin, and leaves out those that have already been
-    /// offered since `repeats_before`.
+    /// Returns the IDs of the items that this backup tells the primary about next (an offer), and
+    /// marks the items as offered. Takes the oldest unproposed items of all queues round-robin, and
+    /// leaves out those that have already been offered since `repeats_before`.
     pub(super) fn offer(&mut self, repeats_before: Instant, now: Instant) -> Vec<ItemKey> {
         let mut due = Vec::new();
         for queue in self
@@ -556,9 +564,9 @@ impl Pool {
         due.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Returns an unproposed item that the primary has asked for in response to our offer at the
-    /// time `offered`, and marks it as forwarded. Returns `None` if the item was never offered, or
-    /// has already been forwarded since that offer.
+    /// Returns an unproposed item that the primary has asked for after we offered it the item's ID
+    /// at the time `offered`, and marks the item as forwarded. Returns `None` if the item was never
+    /// offered, or has already been forwarded since that offer.
     pub(super) fn forward(
         &mut self,
         key: ItemKey,
@@ -736,7 +744,8 @@ mod tests {
         assert_eq!(pool.backlog().0, 3);
     }
 
-    /// The primary cannot make a backup send a request twice for the same offer (NC-2, TR-2).
+    /// A backup offers the primary the IDs of its requests, and the primary fetches those that it
+    /// lacks. It cannot fetch a request twice for the same offer (NC-2, TR-2).
     #[test]
     fn request_is_forwarded_again_only_for_an_offer_that_followed_it() {
         let mut pool = Pool::new(usize::MAX);
@@ -755,7 +764,8 @@ mod tests {
         assert!(forwards(&mut pool, 50, 60));
     }
 
-    /// A client with many or large requests cannot crowd others out of an offer (NC-2).
+    /// A client with many or large requests cannot crowd others out of the list of waiting requests
+    /// that a backup sends to the primary (NC-2).
     #[test]
     fn offers_have_the_oldest_requests_of_each_client_in_turn() {
         let mut pool = Pool::new(usize::MAX);
@@ -820,7 +830,7 @@ mod tests {
 
     /// Requests with the same numbers must not displace each other. A version that the client has
     /// signed again may be executed although the first was refused. And anybody can sign a request
-    /// in a client's name, because only execution checks that the key is the client's.
+    /// in a client's name, because a valid signature does not show that the key is the client's.
     #[test]
     fn each_signed_request_has_its_own_entry() {
         let changes: [fn(&mut Request); 4] = [

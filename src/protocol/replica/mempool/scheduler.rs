@@ -35,13 +35,14 @@ use quorate_message::batch::{ItemKey, Lane, RequestKey};
 use quorate_state::work::Work;
 use std::collections::BTreeMap;
 
-/// The smallest window of work that a party may have in progress, which applies if the network
-/// latency is low. It amounts to about 130 small puts, or 650 KB.
+/// The work that a party (an organisation with its clients) may have proposed but not executed is
+/// limited, and we call that limit its window. This is the smallest window, which applies if the
+/// network latency is low. It amounts to about 130 small puts, or 650 KB.
 const MIN_WINDOW: Work = Work::of_time(Span::milliseconds(4));
 
-/// If the replicas are far apart, the window is the time that agreement takes, divided by this
-/// number. A larger window does no harm there, because work in progress mostly waits for the
-/// network, and delays nobody.
+/// If the replicas are far apart, the work that a party may have in progress (its window) is the
+/// time that agreement takes, divided by this number. A larger window does no harm there, because
+/// work in progress mostly waits for the network, and delays nobody.
 const AGREEMENT_PER_WINDOW: u64 = 4;
 
 /// The work that a party may have in progress beyond its window while no other party is active. It
@@ -54,16 +55,18 @@ const EXTRA_WHEN_ALONE: Work = Work::of_time(Span::milliseconds(30));
 const MIN_ACTIVE_TIME: Span = Span::milliseconds(250);
 const ACTIVE_AGREEMENTS: u64 = 4;
 
-/// A party's turn ends after this much work. If each turn were a single request, a party with tiny
-/// requests would get almost no share next to many parties with large ones.
+/// A party's turn in the round-robin ends after this much work. If each turn were a single request,
+/// a party with tiny requests would get almost no share next to many parties with large ones.
 const TURN: Work = Work::of_time(Span::milliseconds(1));
 
 /// For how long a rate-limited client may have only one request in progress after one of its
-/// requests turned out to be a replay of executed operations.
+/// requests turned out to be a replay of executed operations. Replays do not count against the rate
+/// limit, so the client could otherwise get any number of them ordered.
 const CAUTION: Span = Span::seconds(2);
 
-/// A batch is full once it has this many operations. This many plain puts stay below the limit on
-/// the work of one batch, beyond which execution would skip requests (NC-9).
+/// A batch is full once it has this many operations. We chose this value so that a batch of plain
+/// puts stays below the limit on the work of one batch, beyond which execution would skip requests
+/// (NC-9).
 const ENOUGH_OPERATIONS: u64 = 4_096;
 
 /// What the primary remembers between its batches, also across views.
@@ -86,10 +89,11 @@ struct PartyTurns {
 #[derive(Default)]
 struct ClientTurns {
     is_data_next: bool,
-    /// The round-robin position among the client's sessions, for each of its two queues (lanes).
+    /// The round-robin position among the client's sessions, for its control queue and its data
+    /// queue.
     sessions: [Turn<SessionId>; Lane::ALL.len()],
     /// If this client is rate-limited, it may have only one request in progress until this time,
-    /// because it has recently sent a replay (SC-4).
+    /// because it has recently sent a request that was executed before (SC-4).
     distrusted_until: Instant,
 }
 
@@ -131,9 +135,10 @@ impl Conditions<'_> {
 /// Returns until when a queue is held back because its client is in debt, that is, has exceeded its
 /// rate limit. Returns `None` if the queue is not held back (SC-4).
 ///
-/// The debt shrinks as the agreed time passes, but that time only advances with batches. So we
-/// measure the wait from the last execution on our own monotonic clock. The primary and its backups
-/// then get the same result even if their wall clocks differ.
+/// The debt shrinks by the replicated clock, which only advances when a batch is executed, and so
+/// stands still in an idle cluster. We therefore measure the remaining wait from the last execution
+/// on our own monotonic clock. The primary and its backups then get the same result even if their
+/// wall clocks differ.
 pub(super) fn end_of_debt_hold(
     requester: Requester,
     executed_at: Instant,
@@ -168,8 +173,8 @@ impl Scheduler {
             let (item, size) = pool.item(key);
 
             // We drop a request that can no longer be executed, for example because it expired
-            // while it waited. Ordering it would take up space in the ledger without counting
-            // against its client's rate limit.
+            // while it waited. Ordering it would take up space in the history of batches without
+            // counting against its client's rate limit.
             if let BatchItem::Request(request) = item
                 && executor.require_open(&request.body).is_err()
             {
@@ -271,8 +276,8 @@ impl Scheduler {
         None
     }
 
-    /// Advances the round-robin positions among parties, clients, lanes and sessions after an item
-    /// has been picked.
+    /// Advances the round-robin positions among parties, their clients, each client's two queues,
+    /// and its sessions after an item has been picked.
     fn note_served(&mut self, party: Contender, served: ItemKey, work: Work) {
         if let ItemKey::Request(RequestKey { client, lane, session, .. }) = served {
             self.parties.entry(party.clone()).or_default().turn.pass_beyond(client);
@@ -294,7 +299,8 @@ impl Scheduler {
     }
 
     /// Updates the scheduler after a batch was executed: notes which clients are active or have
-    /// sent replays, and gives the next turn to a request that execution has skipped.
+    /// sent replays, and gives the next turn to a request that execution has skipped because the
+    /// batch had reached its limit on work.
     pub(super) fn on_executed(&mut self, items: &[ExecutedItem], replica: &Observation<'_>) {
         // In reverse, so that the first skipped request gets the next turn.
         for item in items.iter().rev() {
@@ -376,8 +382,9 @@ mod invariants {
                 counted: parties, clients;
                 single: turn, last_turn, activity;
             });
-            // A revoked client no longer belongs to its party, and gets an entry of its own. So
-            // there can be up to two entries for each client.
+            // The map has an entry for the party of each client. A revoked client no longer belongs
+            // to its party, and gets an entry of its own, so there can be up to two entries for
+            // each client.
             inspection.at_most("turns of parties", parties.len(), 2 * inspection.scale.clients);
             inspection.at_most("turns of clients", clients.len(), inspection.scale.clients);
         }

@@ -14,7 +14,7 @@ pub(super) enum Contender {
     /// The timer reports of a replica, or its announcements of keys.
     Replica(Requester),
     Party(Name),
-    /// A client that belongs to no party. Only the genesis can list one.
+    /// A client that belongs to no party (organisation), and so gets turns of its own.
     Client(ClientId),
 }
 

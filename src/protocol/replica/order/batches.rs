@@ -68,8 +68,9 @@ impl Replica {
     pub(crate) fn on_batch(&mut self, batch: Batch) -> Result<(), Reject> {
         let digest = batch.digest();
 
-        // A batch carries no signature of a replica. Only a digest in a proposal or certificate
-        // makes it worth keeping; otherwise a peer could fill our memory.
+        // A batch carries no signature of a replica, so any peer can make one up. We keep it only
+        // if an accepted proposal names its digest, or if we are fetching it. Otherwise a peer
+        // could fill our memory.
         let is_proposed =
             self.agreement.views().accepted(Seq::GENESIS).any(|(_, other)| other == digest);
         if !is_proposed && !self.sync.fetches.contains(Missing::Batch(digest)) {

@@ -21,8 +21,9 @@ impl Replica {
             Output::WrongValue => {
                 self.out.notice(Notice::WrongValue(self.stable()));
 
-                // The wrong value may also be in a state that we lend to a peer, or in a running
-                // transfer, which reuses parts of our own state. So we end both.
+                // The wrong value may also be in an old state that we keep for somebody who
+                // downloads it, or in our own running state transfer, which reuses parts of our
+                // state. So we end those downloads and the transfer.
                 self.sync.lent_states.end_all();
                 self.sync.lent_states.free_returned_states(observe!(self), &mut self.out);
                 self.sync.abandon_transfer(&mut self.out);
@@ -62,8 +63,9 @@ impl Replica {
         let seq = certificate.seq();
         self.out.notice(Notice::Stable(seq, certificate.digest()));
 
-        // The primary could not propose while the window was full, so the watchdog must not count
-        // that time against it (VC-3).
+        // If we have executed the whole window of sequence numbers, the primary could not propose
+        // until this checkpoint moved the window, so the watchdog must not count that time against
+        // it (VC-3).
         if self.executed() >= self.agreement.window_end() {
             self.watchdog.on_progress(self.now.instant);
         }
@@ -99,9 +101,10 @@ impl Replica {
     }
 
     fn save(&mut self, save: Save) {
-        // A saved state replaces the earlier ones only if its certificate is in the log. We ask the
-        // agreement, because the checkpoint at which an epoch begins is stable before its
-        // certificate for the new epoch has been logged (EP-7).
+        // The host may delete the earlier saved states only if the log has the certificate of this
+        // one, since an uncertified state may be wrong. Being stable does not imply that: the
+        // checkpoint at which an epoch begins is stable before its certificate for the new epoch
+        // has been logged (EP-7). So we look at the certificate itself.
         let logged = self.stable_certificate().map(|certificate| certificate.digest());
         let is_stable = !save.is_fetched && logged == Some(save.digest);
         self.out.save(Save { is_stable, ..save });

@@ -10,7 +10,8 @@ impl Replica {
     /// Lets the host compact the log if a checkpoint became stable or was saved while the current
     /// input was handled.
     ///
-    /// This runs last, so that the new head of the log includes all changes.
+    /// The compacted log begins with copies of the records that are still needed, such as the
+    /// current view. This function must run last, so that those copies include all changes.
     pub(crate) fn permit_compaction(&mut self) {
         if std::mem::take(&mut self.due.compaction) {
             self.out.compact(self.compaction());
@@ -34,9 +35,9 @@ impl Replica {
         let mut head = vec![Record::Epoch(self.epoch.number(), first_state.unwrap_or_default())];
         head.extend(self.agreement.log_head().into_iter().map(|record| self.with_batch(record)));
 
-        // Our complaint must survive a restart, because some peers may have left the view on
-        // account of it. If we forgot it, the remaining replicas might never follow them, and
-        // neither group would be a quorum.
+        // Our complaint, which says that we want a later view, must survive a restart, because some
+        // peers may have left the view on account of it. If we forgot it, the remaining replicas
+        // might never follow them, and neither group would be a quorum.
         if self.wanted_view() > self.view() {
             head.push(Record::Complaint(self.wanted_view()));
         }

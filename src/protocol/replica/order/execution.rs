@@ -35,7 +35,8 @@ impl Replica {
             return false;
         }
 
-        // The numbers after the end of this epoch belong to the members of the next one (EP-16).
+        // The sequence numbers after the end of this epoch belong to the members of the next one
+        // (EP-16).
         if self.epoch_end().is_some_and(|end| seq > end) {
             return false;
         }
@@ -120,7 +121,8 @@ impl Replica {
             // The fetched state may be older than the diverged one, from which we may have answered
             // reads. So we answer no more reads until we have executed as far as before (RD-5).
             self.reads.raise_barrier(self.agreement.views().last_entered(), previous.executed());
-            // The timers of the diverged state may have had other durations.
+            // We measure the replicated timers, such as those of leases, afresh, because the wrong
+            // state may have given them other durations.
             self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
         }
         self.states.on_fetched(certificate, tree, self.epoch_end());

@@ -32,8 +32,8 @@ impl Replica {
     ///
     /// Any quorum is safe, but not every quorum lets the view make progress: a faulty replica may
     /// show a certificate and withhold its batch, and then no backup could vote for that batch. So
-    /// we first fetch the chosen batches. If that takes too long, we leave out a view-change that
-    /// names a missing batch, and choose again.
+    /// we first fetch the batches that the new-view would carry over. If that takes too long, we
+    /// leave out a view-change that names a missing batch, and choose again.
     fn choose_view_changes(&mut self, mut candidates: Candidates) -> Option<Vec<Candidate>> {
         let quorum = self.epoch.committee().quorum();
         while candidates.len() >= quorum {
@@ -69,14 +69,15 @@ impl Replica {
         None
     }
 
-    /// Picks the quorum of view-changes that makes the smallest new-view. Returns `None` if the
-    /// new-view would be large, and smaller view-changes may still arrive.
+    /// Picks a quorum of view-changes that keeps the new-view small. Returns `None` if certificates
+    /// that few replicas report would make the new-view much larger, and we can still wait for
+    /// other view-changes.
     ///
     /// Correct replicas have certificates for nearly the same proposals, and a new-view is packed
     /// so that the signatures they share are sent only once (TR-6). But a faulty replica can report
     /// an old checkpoint with a whole window of other certificates, and be the first to arrive. If
-    /// we included its view-change, then on a slow link every correct primary would miss its
-    /// deadline.
+    /// we included its view-change, then on a slow link the new-view would take so long to send
+    /// that every correct primary would be replaced before it arrived.
     fn pick_small_quorum(&self, candidates: &Candidates) -> Option<Vec<Candidate>> {
         let committee = self.epoch.committee();
         let own = candidates.get(&self.id)?;
@@ -105,8 +106,8 @@ impl Replica {
 
         // We wait in the hope of replacing a large view-change by a smaller one. But the large one
         // may be from a correct replica that lags, and the silent replicas may be faulty. We must
-        // then send it after all, which takes most of the four timeouts that the backups wait for a
-        // new-view. So we wait for only one and a half.
+        // then send the large new-view after all, which takes most of the four view-change timeouts
+        // that the backups wait for it. So we wait for only one and a half timeouts.
         let timeout = self.watchdog.timeouts.view_change();
         let waited = self.now.instant.since(self.watchdog.timed_from());
         waited < timeout.plus(timeout.halved()) && self.epoch.committee().replicas().any(may_come)
@@ -121,7 +122,8 @@ impl Replica {
         now.since(missing_since) < patience
     }
 
-    /// Marks the requests of chosen batches as proposed, and fetches the batches that are missing.
+    /// Marks the requests of the batches that a new-view carries over as proposed, and fetches the
+    /// batches that are missing.
     pub(super) fn fetch_chosen_batches(&mut self, body: &NewView) {
         for PrePrepare { seq, digest, .. } in body.pre_prepares.iter().map(|signed| &signed.body) {
             self.mark_proposed(*seq, *digest);
@@ -140,8 +142,8 @@ impl Replica {
     }
 }
 
-/// The proposals for which fewer than `W` of the view-changes have a certificate. It is possible
-/// that only faulty replicas have reported them.
+/// The proposals for which fewer than `f + 1` of the view-changes have a certificate. It is
+/// possible that only faulty replicas have reported them.
 struct RareProposals(BTreeSet<PrePrepare>);
 
 impl RareProposals {
@@ -162,7 +164,8 @@ impl RareProposals {
     }
 }
 
-/// Returns the missing batches that view-changes select, each with the replicas that prepared it.
+/// Returns the missing batches that these view-changes would carry over into the new view, each
+/// with the replicas that prepared it.
 fn missing_batches(
     start: Seq,
     view_changes: &[Candidate],

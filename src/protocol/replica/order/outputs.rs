@@ -29,8 +29,9 @@ impl Replica {
             Output::Persist(record) => self.out.record(self.with_batch(record)),
             Output::SendAfterSync(message) => self.send_after_sync(message),
             Output::SendNow(vote) => self.send_now(vote),
-            // We send a message to ourselves. It waits for the sync like any other, so its arrival
-            // tells us that the vote reservation is on disk.
+            // The agreement wants to know when the record that reserves its future votes is on
+            // disk, because those votes then need no sync of their own. So we send a message to
+            // ourselves, which like any other is only released after the sync.
             Output::ConfirmAfterSync(view, up_to) => {
                 self.out.send_to_self(Outgoing::Reserved(view, up_to))
             }
@@ -87,10 +88,11 @@ impl Replica {
         self.out.send(To::Everyone, message);
     }
 
-    /// Only the new primary needs a view-change, because the other replicas leave their view on
-    /// receiving complaints. We still send a small view-change to everyone, so that they can show
-    /// it to us if our disk loses it (ST-5). Broadcasting large ones would saturate all links, even
-    /// for a view whose primary is dead (TR-8).
+    /// Only the new primary needs our view-change message, because the other replicas leave their
+    /// view when a quorum has complained about it, which takes separate messages. We still send a
+    /// small view-change to everyone, so that they can show it to us if our disk loses it (ST-5).
+    /// Broadcasting large ones would saturate all links, even for a view whose primary is dead
+    /// (TR-8).
     fn send_view_change(&mut self, signed: Signed<ViewChange>) {
         let primary = self.epoch.committee().primary(signed.body.view);
         match observe!(self).long_broadcast(wire::size(&signed.body)) {
@@ -174,8 +176,8 @@ impl Replica {
         self.sync.note_missing_proposal(seq, observe!(self), &mut self.out);
     }
 
-    /// Obtains the batch that was decided for a number, if it is missing, so that it can be
-    /// executed.
+    /// Obtains the batch that was decided for a sequence number, if it is missing, so that it can
+    /// be executed.
     fn on_decided(&mut self, seq: Seq, digest: Digest) {
         let Some(certificate) = self.agreement.certificates().decided(seq) else { return };
         self.out.notice(Notice::Decided(seq, digest, certificate.view()));
@@ -206,7 +208,7 @@ impl Replica {
 
         // Reads wait until we have executed every batch for which we sent a commit. The new view
         // may have dropped some of those batches, and an idle cluster would never execute their
-        // numbers. So we release the reads that wait for them.
+        // sequence numbers. So we release the reads that wait for them.
         let views = self.agreement.views();
         assert_eq!(views.last_entered(), view, "no handler of an event enters a view");
         let is_ruled_out = |prepared_in, seq| views.is_ruled_out(prepared_in, seq);
@@ -217,8 +219,8 @@ impl Replica {
         self.update_empty_batch_timer();
 
         // Entering the view marks all waiting requests as unproposed. Only after that can we mark
-        // those in the batches that the new-view has chosen, so that only the rest are offered to
-        // the new primary.
+        // those in the batches that the new-view carries over as proposed, so that we tell the new
+        // primary only about the rest.
         self.mempool.on_enter_view(self.now.instant);
         self.fetch_chosen_batches(&entered.body);
         self.tick_offers();
@@ -226,8 +228,8 @@ impl Replica {
         self.due.proposal = true;
 
         // In a new view, peers skip their votes on batches that they have already decided, until a
-        // status shows that somebody needs them. If we need those votes, we send our status now
-        // (VC-12).
+        // periodic status message shows that somebody needs them. If we need those votes, we send
+        // our status message now (VC-12).
         if self.provable_through() < last_chosen {
             self.sync.peers.schedule_status(self.now.instant);
         }

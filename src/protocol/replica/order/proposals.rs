@@ -16,8 +16,8 @@ pub(crate) struct Proposals {
     /// would prove that the primary has equivocated.
     pub(super) rejected: BTreeMap<Seq, Verified<Signed<PrePrepare>>>,
     accepted: BTreeMap<Seq, Times>,
-    /// The numbers for which a peer has voted for a different proposal than ours, and for which we
-    /// have already sent ours to such a peer as evidence against the primary.
+    /// The sequence numbers for which a peer has voted for a different proposal than ours, and for
+    /// which we have already sent ours to such a peer as evidence against the primary.
     pub(super) conflicts_shown: BTreeSet<Seq>,
     /// Since when this replica, as the new primary, has been waiting for a batch that its new-view
     /// would carry over.
@@ -29,8 +29,8 @@ pub(crate) struct Proposals {
 #[derive(Clone, Copy)]
 struct Times {
     accepted_at: Instant,
-    /// When this replica last sent a proposal or vote for the number, or else when it accepted the
-    /// proposal.
+    /// When this replica last sent a proposal or vote for the sequence number, or else when it
+    /// accepted the proposal.
     voted_at: Instant,
 }
 
@@ -43,7 +43,7 @@ impl Proposals {
         self.pending.iter().map(|(seq, pending)| (*seq, pending))
     }
 
-    /// The highest number with a pending or rejected proposal.
+    /// The highest sequence number with a pending or rejected proposal.
     pub(crate) fn last_unaccepted(&self) -> Option<Seq> {
         self.pending.keys().next_back().max(self.rejected.keys().next_back()).copied()
     }
@@ -64,8 +64,8 @@ impl Proposals {
         self.accepted.get(&seq).map_or(Instant(0), |times| times.voted_at)
     }
 
-    /// Returns a time for each proposal from `first` on: when it was accepted, or when it arrived
-    /// if it is still pending.
+    /// Returns, for each proposal from the sequence number `first` on, when it was accepted, or
+    /// when it arrived if it is not accepted yet.
     pub(crate) fn times_from(&self, first: Seq) -> impl Iterator<Item = (Seq, Instant)> {
         let accepted = self.accepted.range(first..).map(|(seq, times)| (*seq, times.accepted_at));
         accepted.chain(self.pending.range(first..).map(|(seq, pending)| (*seq, pending.since)))
@@ -79,13 +79,14 @@ impl Proposals {
         self.accepted.entry(seq).and_modify(|times| times.voted_at = now);
     }
 
-    /// Notes a number on which this replica voted before it restarted. The vote may never have been
-    /// sent, so we give it the earliest possible time, which makes it due for retransmission.
+    /// Notes a sequence number on which this replica voted before it restarted. The vote may never
+    /// have been sent, so we record it as sent at the earliest possible instant, which makes it due
+    /// for retransmission.
     pub(crate) fn restore(&mut self, seq: Seq, now: Instant) {
         self.accepted.insert(seq, Times { accepted_at: now, voted_at: Instant(0) });
     }
 
-    /// Forgets all numbers outside the window.
+    /// Forgets all sequence numbers outside the window.
     pub(crate) fn retain_window(&mut self, stable: Seq, end: Seq) {
         let window = stable.next()..=end;
         self.pending.retain(|seq, _| window.contains(seq));
@@ -97,9 +98,9 @@ impl Proposals {
 
 /// A proposal that this replica has not accepted yet (NC-5, NC-6).
 ///
-/// Its batch still needs a signature check, or its time is far from this replica's clock. In both
-/// cases, we also accept the proposal once `W` other replicas have voted for it, because at least
-/// one of them is correct.
+/// Its batch still needs a signature check, or its timestamp is far from this replica's clock. In
+/// both cases, we also accept the proposal once `f + 1` other replicas have voted for it, because
+/// at least one of them is correct.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingProposal {
     pub(crate) proposal: Verified<Signed<PrePrepare>>,
@@ -109,8 +110,8 @@ pub(crate) struct PendingProposal {
 }
 
 impl PendingProposal {
-    /// Returns the batch as verified if `W` other replicas have voted for its proposal, because a
-    /// correct replica must then have checked it (OP-1).
+    /// Returns the batch as verified if `f + 1` other replicas have voted for its proposal, because
+    /// a correct replica must then have checked the clients' signatures in it (OP-1).
     pub(crate) fn checked_by_others(
         &self,
         slot: &Slot,
@@ -125,7 +126,7 @@ impl PendingProposal {
         match body {
             BatchState::Unverified(batch) | BatchState::Checking(batch) => checked(batch),
             // We have checked the signatures ourselves, but may still need the votes of others, for
-            // example because the proposed time is far from our clock.
+            // example because the batch's timestamp is far from our clock.
             BatchState::Verified(batch) => checked(&batch.as_unverified()),
         }
     }

@@ -22,8 +22,9 @@ impl Replica {
         if items.is_empty() && !self.is_empty_batch_due() {
             return false;
         }
-        // The batch gets our wall-clock time, because backups compare it with their own clocks. The
-        // agreed time of the replicated state would not do, since it may be ahead of them.
+        // The batch's timestamp is our wall-clock time, because backups compare it with their own
+        // clocks. We cannot use the replicated clock, which earlier batches have set, since that
+        // may be ahead of the backups' clocks.
         let batch = Batch::new(self.now.wall, items);
 
         let in_progress =
@@ -34,7 +35,8 @@ impl Replica {
         true
     }
 
-    /// The next number to propose, if this replica may propose now, and has room in its pipeline.
+    /// The next sequence number to propose, if this replica may propose now, and has room in its
+    /// pipeline.
     pub(crate) fn next_seq_to_propose(&self) -> Option<Seq> {
         let next = self.agreement.next_seq(self.executed())?;
         let replica = observe!(self);
@@ -45,7 +47,8 @@ impl Replica {
         has_room.then_some(next)
     }
 
-    /// Handles a proposal, from its primary or from a voter that was asked for it.
+    /// Handles a proposal that comes from its primary, or from a backup that has voted for it and
+    /// from which we have fetched it.
     pub(crate) fn on_proposal_message(
         &mut self,
         from: ReplicaId,
@@ -66,9 +69,9 @@ impl Replica {
         {
             result = self.on_batch(batch);
         }
-        // A proposal that a voter sends is the response to our fetch. We count the fetch as
-        // answered only if the proposal is no longer missing. Otherwise a useless response would
-        // make us fetch again immediately, instead of after a timeout.
+        // A proposal that comes from a replica other than its author is the response to our fetch.
+        // We count the fetch as answered only if the proposal is no longer missing. Otherwise a
+        // useless response would make us fetch again immediately, instead of after a timeout.
         if from != by && observe!(self).voters_for_missing_proposal(seq).is_empty() {
             self.sync.on_response(from, &Download::Proposal(seq), bytes, observe!(self));
         }

@@ -21,18 +21,20 @@ use quorate_core::types::{
 use quorate_message::{BatchVerdict, PrePrepare, Reject, Signed, UnverifiedBatch, Verified};
 use std::collections::BTreeMap;
 
+/// A checker is a backup that verifies the clients' signatures in a batch on behalf of the others.
 /// After a checker has been silent or slow, this replica does not rely on it for this multiple of
-/// the check timeout.
+/// the time that it waits for checkers.
 const DISTRUST_FACTOR: u64 = 64;
 
-/// Minimum average interval of the empty batches that a backup accepts before it knows that the
-/// epoch ends.
+/// A backup accepts on average one empty batch in this time, unless it knows that empty batches are
+/// needed, for example to end the epoch.
 const EMPTY_BATCH_INTERVAL: Span = Span::milliseconds(10);
 
 /// Maximum empty batches that a backup accepts at once after a pause.
 const MAX_EMPTY_BATCHES_AT_ONCE: u64 = 16;
 
-/// A checker is slow if it usually takes this many times as long as the fastest one.
+/// A backup that checks signatures for the others counts as slow if it usually takes this many
+/// times as long as the fastest one.
 const SLOW_FACTOR: u64 = 4;
 
 /// A checker whose average time is at most this never counts as slow, however fast the others are.
@@ -72,14 +74,14 @@ impl CheckerTrust {
     }
 }
 
-/// Returns the `f` backups that check the signatures in the batch for this number immediately,
-/// instead of waiting for the votes of others.
+/// Returns the `f` backups that check the signatures in the batch for this sequence number
+/// immediately, instead of waiting for the votes of others.
 fn checkers(committee: Committee, view: View, seq: Seq) -> impl Iterator<Item = ReplicaId> {
     committee.rotated_backups(view, seq.0).take(committee.faults())
 }
 
 impl Replica {
-    /// Handles a proposal of the current view for a number without an accepted proposal.
+    /// Handles a proposal of the current view for a sequence number without an accepted proposal.
     pub(crate) fn on_unchecked_batch(
         &mut self,
         proposal: Verified<Signed<PrePrepare>>,
@@ -128,8 +130,8 @@ impl Replica {
         if is_known { Err(Reject::Duplicate) } else { Ok(()) }
     }
 
-    /// Accepts a pending proposal if its batch and time are known to be good. Otherwise starts the
-    /// signature check, if it is due.
+    /// Accepts a pending proposal if the signatures and the timestamp of its batch are known to be
+    /// good. Otherwise starts the signature check, if it is due.
     pub(crate) fn try_accept(&mut self, seq: Seq) {
         let Some(pending) = self.proposals.pending(seq) else { return };
         let slot = self.agreement.views().slot(seq);
@@ -140,15 +142,16 @@ impl Replica {
             return self.accept_checked(proposal, genuine);
         }
 
-        // The proposed time becomes the time of the replicated state, so a faulty primary must not
-        // choose it freely. Our own clock may be the wrong one, though. So we do not refuse the
-        // batch, but wait for the votes of others.
+        // The batch's timestamp sets the clock of the replicated state, so a faulty primary must
+        // not choose it freely. Our own clock may be the wrong one, though. So we do not refuse the
+        // batch, but wait until `f + 1` others have voted for it.
         if !self.is_time_near(body.time()) {
             return;
         }
         match body {
             // We vote only a limited distance ahead of our execution. If we are merely slower than
-            // the others, their votes make us accept the batch above, despite this limit.
+            // the others, this limit does not hold us up, because the code above accepts a batch
+            // that `f + 1` of them have voted for.
             BatchState::Verified(batch)
                 if observe!(self).may_vote_ahead(seq, &batch.clone().into_batch()) =>
             {
@@ -174,11 +177,11 @@ impl Replica {
         }
     }
 
-    /// Whether a proposed time is close to this replica's clock (NC-6).
+    /// Whether the timestamp of a proposed batch is close to this replica's clock (NC-6).
     ///
-    /// A time in the past gets extra tolerance, because the proposal has spent time in transit. We
-    /// use the watchdog's deadline as the estimate of that delay, since it grows if the network is
-    /// slower than expected.
+    /// A timestamp in the past gets extra tolerance, because the proposal has spent time in
+    /// transit. As the estimate of that delay, we use the time that a request may wait before we
+    /// complain about the primary, since that time grows if the network is slower than expected.
     fn is_time_near(&self, time: Timestamp) -> bool {
         let age = self.watchdog.timeouts.deadline();
         let delay = if time < self.now.wall { age } else { Span::ZERO };
@@ -188,8 +191,8 @@ impl Replica {
     /// Whether to accept an empty batch now.
     ///
     /// Each batch costs a sync at every replica, so a faulty primary must not keep an idle cluster
-    /// busy. An epoch that ends needs empty batches to reach its last number, and then they are not
-    /// limited (CP-4).
+    /// busy. An epoch that ends needs empty batches to reach its last sequence number, and then
+    /// they are not limited (CP-4).
     fn accepts_empty_batch(&mut self) -> bool {
         if observe!(self).needs_empty_batches() {
             return true;
@@ -198,7 +201,8 @@ impl Replica {
         self.empty_batch_limit.try_charge(self.now.instant, EMPTY_BATCH_INTERVAL, burst)
     }
 
-    /// Whether this replica must check a batch itself now (OP-2).
+    /// Whether this replica must check the clients' signatures in a batch itself now, instead of
+    /// relying on the votes of the backups whose turn it is to check them (OP-2).
     fn must_check(&self, seq: Seq, batch: &UnverifiedBatch, since: Instant) -> bool {
         let now = self.now.instant;
         let must_replace =
@@ -209,7 +213,7 @@ impl Replica {
                 .any(|checker| must_replace(&checker))
     }
 
-    /// The digests of the batches whose verdicts this replica still waits for.
+    /// The digests of the batches whose signature checks this replica still waits for.
     pub fn awaited_checks(&self) -> impl Iterator<Item = Digest> {
         self.proposals.all_pending().filter_map(|(_, pending)| match &pending.body {
             BatchState::Checking(batch) => Some(batch.digest()),
@@ -299,8 +303,8 @@ impl Replica {
         }
     }
 
-    /// Records how long a checker took to vote for a batch that we have not checked ourselves, and
-    /// stops relying on that checker if it is slow.
+    /// If it was the turn of `by` to check the signatures in this batch for us, records how long
+    /// its vote took, and stops relying on that backup if it is slow.
     pub(crate) fn measure_checker(&mut self, by: ReplicaId, seq: Seq) {
         let awaited = self
             .proposals

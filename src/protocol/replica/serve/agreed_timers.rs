@@ -1,8 +1,9 @@
-//! Measures the agreed timers, such as those of leases, and reports their ends (TM-2).
+//! Measures the timers that are part of the replicated state, such as those of leases, and reports
+//! when they expire (TM-2).
 //!
 //! No replica can be trusted to say that a lease has expired. So each one measures for itself, and
-//! signs a report, which is ordered like a request. A timer ends when `f + 1` members have reported
-//! it, because one of them is correct and has really waited.
+//! signs a report, which is ordered like a request. A timer expires when `f + 1` members have
+//! reported it, because one of them is correct and has really waited.
 //!
 //! Each replica measures with its own monotonic clock, from the moment at which it executed the
 //! batch that started the timer. After a restart, it measures the whole time again. A state
@@ -20,35 +21,39 @@ use quorate_state::work::{CAP, Work};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The longest tolerated silence, in status intervals of an idle cluster. A peer that is silent for
-/// longer counts as disconnected. If this replica gets no tick for longer, we assume that its
-/// process was suspended. Neither kind of outage should count against a lease.
+/// How long a silence may last before we treat it as an outage, as a multiple of the interval
+/// between an idle replica's status messages. The limit applies both to peers, which then count as
+/// disconnected, and to the gap between our own ticks, which then suggests that our process was
+/// suspended. Lease timers pause while we are suspended or not connected to a quorum, because
+/// clients may be unable to renew their leases then (TM-4).
 const MAX_SILENCE: u64 = 2;
 
-/// The work from which the execution of a batch counts as an outage (TM-4). Ordinary requests
-/// cannot fill a batch with that much.
+/// If a batch costs at least this much to execute, timers pause during its execution, because no
+/// client can renew a lease meanwhile (TM-4). Ordinary requests cannot make a batch so expensive.
 const HEAVY_BATCH: Work = CAP.times(6);
 
-/// We look for stopped timers only after at least this many new ones were added, because that
-/// search reads all timers in the state.
+/// We look for timers that no longer exist in the replicated state only after at least this many
+/// new ones were added, because that search reads all timers in the state.
 const MIN_CLEANED: usize = 1_000;
 
-/// The timers that this replica measures.
+/// This replica's local measurements of the timers in the replicated state, such as those of
+/// leases.
 #[derive(Default)]
 pub(crate) struct AgreedTimers {
-    /// The time measured so far. It stands still during an outage.
+    /// The stopwatch against which all timers run. It pauses during an outage, when clients cannot
+    /// renew their leases.
     measured: Span,
     /// When the measured time was last updated.
     updated: Instant,
-    /// When the first heavy batch since `updated` began to execute, if there was one. The time from
-    /// then until the next update is not measured (TM-4).
+    /// When the first very expensive batch (see `HEAVY_BATCH`) since `updated` began to execute, if
+    /// there was one. The time from then until the next update is not added to `measured` (TM-4).
     heavy_batch_at: Option<Instant>,
     /// The end of the window of sequence numbers at the last update. `had_room_at` is when the
     /// window last moved or had a free number, which shows how long it has been full.
     window_end: Seq,
     had_room_at: Instant,
     /// For each timer's id, the batch that started the timer, and the value of `measured` at which
-    /// it ends.
+    /// it expires.
     running: BTreeMap<u64, (Seq, Span)>,
     ends: BTreeSet<(Span, u64)>,
     /// When `running` has more entries than this, we remove the timers that were stopped.
@@ -56,11 +61,11 @@ pub(crate) struct AgreedTimers {
     /// The last batch that changed a timer, as of our last look at the state. Only timers that were
     /// started after it are new to us.
     followed: Option<Seq>,
-    /// The report that was sent last. We repeat it for as long as executing it would have an
-    /// effect.
+    /// The last report of expired timers that we sent. We repeat it for as long as executing it
+    /// would still change the replicated state.
     report: Option<Verified<Signed<TimerReport>>>,
     report_due: Instant,
-    /// When the earliest timer in `report` ended.
+    /// When the earliest timer in `report` expired.
     first_ended_at: Instant,
 }
 
@@ -72,31 +77,36 @@ impl AgreedTimers {
         timers
     }
 
-    /// Returns when this replica must report a timer or repeat a report.
+    /// Returns when this replica must next report an expired timer, or repeat a report.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let end = self.ends.first().map(|(end, _)| self.updated.plus(end.minus(self.measured)));
         let next = if self.report.is_some() { Some(self.updated) } else { end };
         next.map(|next| next.max(self.report_due))
     }
 
-    /// Forgets the sent report once it was executed, so that the next one may follow at once.
+    /// Forgets our last report of expired timers if `is_open` says that executing it would no
+    /// longer have an effect. Only one report is in progress at a time, so this lets the next one
+    /// be sent at once.
     pub(crate) fn settle_report(&mut self, is_open: impl Fn(&TimerReport) -> bool, now: Instant) {
         if self.report.take_if(|sent| !is_open(&sent.body)).is_some() {
             self.report_due = now;
         }
     }
 
-    /// The time from which our latest report counts as waiting for the primary: the end of its
-    /// earliest timer, and not the time at which we sent it.
+    /// The moment from which our latest report of expired timers counts as waiting for the primary
+    /// to order it. This is the expiry of the report's earliest timer, and not the moment at which
+    /// we sent the report.
     ///
-    /// A replica has only one report in progress at a time, so ended timers can queue up. If the
-    /// deadline began anew with each report, a faulty primary could order each one just in time,
-    /// and so keep a lease alive that is queued behind thousands of others (TM-2).
+    /// A replica has only one report in progress at a time, so expired timers can queue up. If the
+    /// primary's deadline for ordering began anew with each report, a faulty primary could order
+    /// each one just in time, and so keep a lease alive that is queued behind thousands of others
+    /// (TM-2).
     pub(crate) fn report_waits_since(&self) -> Instant {
         self.first_ended_at
     }
 
-    /// Notes the work of a batch whose execution began at this time.
+    /// Notes the cost of a batch whose execution began at `began`, so that the timers can pause
+    /// during a very expensive batch.
     pub(crate) fn on_work(&mut self, work: Work, began: Instant) {
         if work >= HEAVY_BATCH {
             self.heavy_batch_at.get_or_insert(began);
@@ -117,8 +127,8 @@ impl AgreedTimers {
                 continue;
             }
 
-            // Our clock may run up to 1 % faster than the client's, and we must not end its lease
-            // early.
+            // We add 1 % to the duration, because our clock may run that much faster than the
+            // client's, and its lease must not expire early.
             let end = measured.plus(timer.span).plus(Span(timer.span.0 / 100));
             if let Some((_, former)) = self.running.insert(id, (timer.started, end)) {
                 self.ends.remove(&(former, id));
@@ -133,8 +143,9 @@ impl AgreedTimers {
 
     /// Learns the timers of a fetched state. Measurements in progress continue.
     pub(crate) fn resume(&mut self, state: &State, now: Instant) {
-        // We look at all timers of the state again, even those that we have already measured to
-        // their end, because our reports for them may have been dropped during the state transfer.
+        // We look at all timers of the state again, even those that have already expired by our
+        // clock, because our reports of their expiry may have been dropped during the state
+        // transfer.
         self.followed = None;
         self.track_started(state, now);
     }
@@ -147,13 +158,14 @@ impl AgreedTimers {
         self.cleaned_at = 2 * running.len() + MIN_CLEANED;
     }
 
-    /// Makes this replica report all ended timers again, because a report counts only in the epoch
-    /// in which it was signed.
+    /// Makes this replica report all expired timers again, because a report counts only in the
+    /// epoch in which it was signed.
     pub(crate) fn begin_epoch(&mut self, state: &State) {
         self.report = None;
         for (id, timer) in state.timers_since(None) {
-            // A timer that runs in the state, but no longer here, is one that we have already
-            // measured to its end. So it is due at once.
+            // We remove a timer from `running` when it expires by our clock. So if the replicated
+            // state has a timer that `running` lacks, that timer has expired already, and must be
+            // reported again at once.
             if let Entry::Vacant(place) = self.running.entry(id) {
                 place.insert((timer.started, self.measured));
                 self.ends.insert((self.measured, id));
@@ -170,7 +182,7 @@ impl AgreedTimers {
         self.updated = now;
     }
 
-    /// Removes the timers that have ended by this replica's clock, up to the limit of one report.
+    /// Removes the timers that have expired by this replica's clock, up to the limit of one report.
     /// Returns those for which `is_open` says that the state still lacks our report.
     fn take_ended(&mut self, is_open: impl Fn(u64, Seq) -> bool) -> Vec<(u64, Seq)> {
         let mut ended = Vec::new();
@@ -196,9 +208,9 @@ impl AgreedTimers {
 }
 
 impl AgreedTimers {
-    /// Sends a report if timers have ended, or if the cluster's agreed time is far ahead of our
-    /// wall clock (TM-6). Returns the report, so that the caller can queue it for ordering like the
-    /// reports of other replicas.
+    /// Sends a signed report if timers have expired, or if the timestamp in the replicated state is
+    /// far ahead of our wall clock and may need to be set back (TM-6). Returns the report, so that
+    /// the caller can queue it for ordering like the reports of other replicas.
     pub(crate) fn tick(
         &mut self,
         keys: &VotingKeys,
@@ -210,10 +222,10 @@ impl AgreedTimers {
         let now = replica.now;
         let max_pause = replica.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
 
-        // Nothing can be ordered while the window is full. But if that always paused the timers, a
-        // faulty primary could keep leases alive by filling the window whenever it opens. So a full
-        // window is an outage only at the end of an epoch, or once it has lasted for a whole
-        // deadline.
+        // Once all sequence numbers in the window are used, nothing can be ordered, not even the
+        // renewal of a lease. But if that always paused the timers, a faulty primary could keep
+        // leases alive by filling the window whenever it moves. So a full window pauses the timers
+        // only at the end of an epoch, or once it has stayed full for the duration `deadline`.
         let is_full = replica.executed >= replica.window_end;
         if !is_full || replica.window_end != self.window_end {
             self.had_room_at = now;
@@ -222,10 +234,10 @@ impl AgreedTimers {
         let is_blocked = replica.epoch_end().is_some_and(|end| replica.executed >= end)
             || now.since(self.had_room_at) >= deadline;
 
-        // Clients cannot renew their leases while the cluster orders nothing. That time does not
-        // count, or each outage would cost them their locks (TM-4). A primary that is merely slow
-        // does not count as an outage, because a faulty one could then keep leases alive by being
-        // slow.
+        // Clients cannot renew their leases while the cluster orders nothing. We pause the timers
+        // during such an outage, because each outage would otherwise cost the clients their locks
+        // (TM-4). A primary that is merely slow does not count as an outage, because a faulty one
+        // could then keep leases alive by being slow.
         let is_connected = replica.may_vote
             && replica.views.is_active()
             && !replica.is_in_transfer

@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 /// Sends clients the results of their operations.
 ///
-/// A replica that lost its disk, and has no new voting key yet, sends no results. After another
-/// crash, it could restart from an older checkpoint, and then answer reads from a state that lacks
-/// writes which it had already confirmed.
+/// A replica that lost its disk, and has no new voting key yet, sends no results. If it crashed
+/// again, it could restart from an older checkpoint, and then answer reads from a state that lacks
+/// writes whose results it had already sent.
 pub(crate) fn send_replies(
     answers: Vec<quorate_execution::OperationReply>,
     replica: &Observation<'_>,
@@ -40,9 +40,10 @@ pub(crate) fn send_replies(
     }
 }
 
-/// Answers a client's marker with the list of its requests that wait in our pool. The answer leaves
-/// after our answers to all earlier messages of that process, so the process can tell which
-/// messages were lost, and not just delayed (TR-2).
+/// Answers a marker, a small message with which a client process probes for lost messages, by
+/// listing the session's requests that wait in our pool. This answer leaves after our answers to
+/// all earlier messages of that process. So when it arrives, none of those answers is still in
+/// transit, and the process can tell which messages were lost, and not just delayed (TR-2).
 pub(crate) fn on_client_marker(
     from: ClientProcess,
     sent: Instant,
@@ -56,14 +57,15 @@ pub(crate) fn on_client_marker(
     }));
 }
 
-/// Tells a client process how far this replica has executed, so that it can name a new session
-/// (CL-16).
+/// Tells a client process how far this replica has executed, so that it can choose the id of a new
+/// session (CL-16).
 ///
-/// A session's id includes a recent sequence number, `born`. When a session is evicted, the
-/// client's *floor* rises to its `born`, and no session at or below the floor can be created any
-/// more. The process must choose `born` above `bound`, which is well above the floor, so that the
-/// next eviction does not make its new session expire. This answer needs no read barrier, because a
-/// stale number can only make the process ask again.
+/// A session's id includes a recent sequence number, called `born`. To keep an evicted session from
+/// being created again, the state has a *floor* for each client: an eviction raises the floor to
+/// that session's `born`, and new sessions must be above the floor. We tell the process to choose
+/// `born` above `bound`, which lies halfway between the floor and our last executed batch, so that
+/// the next eviction is unlikely to invalidate the new session. Unlike a read, this answer need not
+/// wait for recent writes, because a stale answer can only make the process ask again.
 pub(crate) fn on_session_query(
     from: ClientProcess,
     nonce: Nonce,
@@ -78,9 +80,10 @@ pub(crate) fn on_session_query(
     out.reply(from, ToClient::Session { nonce, epoch, executed, bound, view });
 }
 
-/// Tells a process the highest of these request numbers that is acknowledged or expired, and so has
-/// no stored result (CL-12). A process acknowledges only results that it no longer needs, so if it
-/// still waits for this number, it can conclude that the number has expired.
+/// Tells a client process that we no longer store results for some of these request numbers, by
+/// naming the highest such number (CL-12). A result is deleted when it expires, or when the process
+/// acknowledges that it no longer needs it. So a process that is still waiting for the result can
+/// conclude that it has expired.
 pub(crate) fn report_expiry(
     to: ClientProcess,
     session: SessionId,
@@ -96,7 +99,8 @@ pub(crate) fn report_expiry(
     }
 }
 
-/// Sends the stored results of the request's executed numbers again.
+/// Sends the stored results again for those operations of a repeated request that were already
+/// executed.
 pub(crate) fn resend_results(
     to: ClientProcess,
     body: &Request,
@@ -153,7 +157,8 @@ pub(crate) fn on_confirm(
     Ok(())
 }
 
-/// Sends a client the epoch proofs that follow an epoch.
+/// Sends a client that knows only `epoch` the certificates that prove the later epochs and their
+/// members.
 pub(crate) fn on_client_epoch_proofs(
     from: ClientProcess,
     epoch: Epoch,
@@ -168,10 +173,10 @@ pub(crate) fn on_client_epoch_proofs(
     Ok(())
 }
 
-/// Signs a receipt for a stored result (CL-11).
+/// Signs a receipt, with which a client can prove a stored result to others (CL-11).
 ///
-/// A decided operation stays executed, so no later event can contradict a receipt. A replica
-/// that may not vote, or whose state has diverged, signs none.
+/// A decided operation stays executed, so no later event can contradict a receipt. A replica that
+/// may not vote, or whose state differs from the certified one, signs no receipt.
 pub(crate) fn on_receipt(
     from: ClientProcess,
     session: SessionId,

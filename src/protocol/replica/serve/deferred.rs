@@ -48,7 +48,8 @@ impl DeferredAnswer {
         DeferredAnswer::new(Remote::Client(client), make)
     }
 
-    /// Creates the next page of a watch's stream. `make` also returns the work that the page took.
+    /// Creates the next page (a message with events) for a client's watch. `make` also returns the
+    /// counted cost of computing the page.
     pub(crate) fn page(
         client: ClientProcess,
         make: impl FnOnce() -> (Work, Page) + Send + 'static,
@@ -77,8 +78,8 @@ impl DeferredAnswer {
         self.to
     }
 
-    /// Whether this answer is a page of a watch. Pages must stay in order, but other answers may
-    /// overtake them.
+    /// Whether this answer is a page of events for a client's watch. Pages must stay in order, but
+    /// other answers may overtake them.
     pub fn is_page(&self) -> bool {
         self.is_page
     }
@@ -88,7 +89,7 @@ impl DeferredAnswer {
         self.make_counted().1
     }
 
-    /// Computes the messages to send, and returns them with their counted work.
+    /// Computes the messages to send, and returns them with the counted cost of computing them.
     pub fn make_counted(self) -> (Work, Vec<Outgoing>) {
         let (work, mut messages) = (self.make)();
         messages.extend(self.made);

@@ -21,13 +21,14 @@ use std::sync::Arc;
 /// The records that a client wants from the archive in the replica's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveRange {
-    /// The client wants the batches above this number.
+    /// The client wants the batches above this sequence number.
     pub after: Seq,
     /// The last batch that the client may get.
     pub last: Seq,
-    /// The client wants the checkpoint certificates above this number.
+    /// The client wants the checkpoint certificates above this sequence number.
     pub certified: Seq,
-    /// The end of the client's epoch, if it is known. Certificates from there on are left out.
+    /// The last sequence number of the epoch that the client asks about, if it is known.
+    /// Certificates from there on are left out.
     pub epoch_end: Option<Seq>,
     /// The size limit of the response: once it has this many bytes, no further batch is added.
     pub bytes: usize,
@@ -75,8 +76,8 @@ pub(crate) fn on_ledger_query(
 ) {
     let response = match query {
         _ if !may_read_all(from.client, replica) => LedgerResponse::Forbidden,
-        // Our state has diverged, so the client's rights in it may be wrong, too. We therefore send
-        // no data (LG-1).
+        // Our state differs from the one that a quorum has certified, so the access rights that it
+        // records for the client may be wrong, too. We therefore send no data (LG-1).
         _ if replica.states.is_diverged() => LedgerResponse::Records(Vec::new().into()),
         LedgerQuery::State(epoch) => {
             LedgerResponse::Records(state_record(epoch, proofs, replica).into())
@@ -87,8 +88,9 @@ pub(crate) fn on_ledger_query(
         LedgerQuery::Batches { epoch, after, certified } => {
             let end = end_of(epoch, proofs);
 
-            // We have judged the client's right in our current state. A later batch might
-            // revoke it, so the client gets none of those (LG-1).
+            // We have checked the client's permission to read against our current state. A batch
+            // that we have not executed yet might revoke that permission, so we send only batches
+            // that we have executed (LG-1).
             let last = end.map_or(replica.executed, |end| end.min(replica.executed));
             let bytes = LEDGER_BATCHES_BYTES;
             let range = ArchiveRange { after, last, certified, epoch_end: end, bytes };
@@ -99,8 +101,9 @@ pub(crate) fn on_ledger_query(
                 // those of earlier epochs, so we skip them.
                 let certified = certified.max(start_of(epoch, proofs));
 
-                // The log is read later, and may have certificates of the next epoch by then. So we
-                // pass on the end of the current epoch if we already know it.
+                // The log is read later, and by then may also have certificates of the next epoch,
+                // which the client cannot verify. So that they are left out, we pass on the last
+                // sequence number of the current epoch if we already know it.
                 let epoch_end = end.or(replica.epoch_end());
                 let range = ArchiveRange { certified, epoch_end, ..range };
                 return out.read_archive(ArchiveRead { to: from, nonce, range });
@@ -166,7 +169,8 @@ fn send_ledger_part(
     }));
 }
 
-/// The stable certificate and the batches above it, as far as they are in the range.
+/// Returns the certificate of the stable checkpoint and the batches above that checkpoint, as far
+/// as they are in the range.
 fn recent_records(range: ArchiveRange, replica: &Observation<'_>) -> Vec<LedgerRecord> {
     let is_wanted = |stable: &&CheckpointCertificate| {
         range.certified < stable.seq() && stable.seq() <= range.after

@@ -33,8 +33,8 @@
 //! A watch is a **stream** of pages of events from each replica. For each stream, the replica
 //! stores only a position and a credit (how many more bytes the client will accept), and makes each
 //! page from the history in the state ([`send_pages`]). So a slow client costs no memory, and a
-//! client that reconnects continues where it was. A stream needs no barrier: it may be late, but it
-//! never skips an event.
+//! client that reconnects continues where it was. A stream needs no read barrier: it may be late,
+//! but it never skips an event.
 //!
 //! # Invariants
 //!
@@ -43,7 +43,7 @@
 //! | A read is answered from a state with every write that may have completed before it arrived (RD-3). | [`reads`] |
 //! | A replica that cannot trust its state answers no read, and sends no page (RD-5). | [`may_answer_reads`] |
 //! | A tentative result follows only from decided batches and own commits of one view (TE-1). | [`tentative`] |
-//! | A replica reports the end of a timer only after it has measured the whole duration (TM-2). | [`agreed_timers`] |
+//! | A replica reports that a timer has expired only after it has measured the whole duration (TM-2). | [`agreed_timers`] |
 //!
 //! `Reads`, `Tentative` and `AgreedTimers` each own their state. They read the rest of the replica
 //! through an observation, and cannot change it.

@@ -8,7 +8,7 @@
 //! | event | barrier |
 //! | --- | --- |
 //! | The replica sends a commit. | rises to that number |
-//! | It starts. | rises to the prepared batches in its log and in its peers' start answers |
+//! | It restarts. | rises to the prepared batches in its log and those that its peers report |
 //! | It enters a view. | covers the batches that the new view carries over, and no others |
 //! | It replaces a diverged state. | rises to where it had executed before |
 //! | It begins an epoch. | is the checkpoint at which the epoch begins |
@@ -37,30 +37,36 @@ const MAX_QUERIES_EACH: usize = 1_024;
 /// Maximum waiting queries of all clients.
 const MAX_QUERIES: usize = 1 << 16;
 
-/// Maximum parked reads of all clients.
+/// Maximum reads of all clients that are parked, which means that they wait for a revision that
+/// this replica has not reached yet.
 const MAX_PARKED: usize = 1 << 14;
 
 /// Maximum bytes of the waiting queries of all clients.
 const MAX_QUERY_BYTES: usize = 16 << 20;
 
-/// Time after which a waiting query is dropped. Its client has sent an ordered read by then.
+/// Time after which a waiting query is dropped. By then, its client has given up, and has sent the
+/// read through consensus instead.
 const QUERY_TIMEOUT: Span = Span::seconds(10);
 
 /// One step of the event loop stops answering waiting queries after this much work, so that they do
-/// not delay other inputs. Parked reads and streams each have a separate budget of the same size.
+/// not delay other inputs. Reads that wait for a later revision, and the event streams of watches,
+/// each have a separate budget of the same size.
 pub(super) const WORK_PER_STEP: Work = PLAIN_READ.times(64);
 
-/// The work of a simple read. A client's rate limit is already charged this much for the message
-/// itself (LI-2). Each query counts at least this much towards `WORK_PER_STEP`.
+/// The nominal CPU cost of a simple read. A client's CPU budget is charged this much for each
+/// message anyway (LI-2), so only the cost above this is charged separately. Each query also counts
+/// at least this much towards `WORK_PER_STEP`.
 pub(super) const PLAIN_READ: Work = Work(16_000);
 
-/// A client's question that must wait for the read barrier.
+/// A client's question that we may answer only after executing every batch that may have been
+/// decided when it arrived (the read barrier).
 pub(crate) enum Query {
-    /// A quorum read.
+    /// A read that bypasses consensus, for which the client needs matching answers from a quorum.
     Read(RequestNumber, Blob),
     /// A request that was signed with a key that is not listed for its client: that key, and the
-    /// request's first number. We may only be behind, so we refuse the request only if the key is
-    /// still unlisted once we have executed up to the read barrier (CL-12).
+    /// request's first number. The key may have been added by a batch that we have not executed
+    /// yet, so we refuse the request only if the key is still unlisted once we have executed up to
+    /// the read barrier (CL-12).
     Refusal(PublicKey, RequestNumber),
 }
 
@@ -73,20 +79,23 @@ impl Query {
     }
 }
 
-/// A query that waits for its read barrier.
+/// A query that waits until we have executed every batch that may have been decided when it
+/// arrived.
 struct PendingQuery {
     from: ClientProcess,
     query: Query,
-    /// The number that must be executed first.
+    /// The sequence number that must be executed before the query is answered.
     barrier: Seq,
     since: Instant,
 }
 
-/// The read barrier, and the queries that wait for it.
+/// The read barrier (the sequence number that must be executed before a new read is answered), and
+/// the queries that wait for it.
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// The highest number that may have been decided in each view. The read barrier is the highest
-    /// of them. They are kept apart because a new-view can rule out only those of earlier views.
+    /// For each view, the highest sequence number that may have been decided in it. The read
+    /// barrier is the highest of these. We keep one entry for each view because a new-view can
+    /// prove that a batch was never decided, but only for the views before its own.
     barriers: BTreeMap<View, Seq>,
     /// The waiting queries in order of arrival, which is also the order of their barriers.
     pending: VecDeque<PendingQuery>,
@@ -148,27 +157,30 @@ impl Reads {
         self.pending.get(first).map(|pending| pending.since)
     }
 
-    /// Returns the number that must be executed before a new query is answered.
+    /// Returns the read barrier: the sequence number that must be executed before a new query is
+    /// answered.
     pub(crate) fn barrier(&self) -> Seq {
         self.barriers.values().max().copied().unwrap_or_default()
     }
 
-    /// Raises the read barrier to a number that may have been decided in this view.
+    /// Makes new reads wait until we have executed `seq`, because a batch may have been decided for
+    /// that sequence number in `view`.
     ///
-    /// The log does not say which numbers were decided, only which were prepared. So after a start,
-    /// the barrier covers the prepared certificates of this replica and of the start answers
-    /// (RD-4).
+    /// Usually, this is called when we sign a commit. It is also called after a restart, when our
+    /// log may lack the latest decisions. The caller then passes the highest prepared batches that
+    /// our log and our peers know of, because any prepared batch may have been decided (RD-4).
     pub(crate) fn raise_barrier(&mut self, view: View, seq: Seq) {
         let barrier = self.barriers.entry(view).or_default();
         *barrier = seq.max(*barrier);
     }
 
-    /// Adjusts the read barrier to a view that this replica has entered. Its new-view carries over
-    /// the batches up to `last_chosen`.
+    /// Adjusts the read barrier (the sequence number that reads wait for) after this replica has
+    /// entered a view. The view's new-view message carries over the batches up to `last_chosen`.
     ///
     /// Suppose that we sent a commit for number 12 in view 3, and view 4 carries over only the
     /// batches up to 10. Then 11 and 12 were never decided, and an idle cluster would never execute
-    /// them, so reads must not wait for 12. But 10 may have been decided, so they wait for that.
+    /// them, so reads must not wait for 12. But 10 may have been decided, so reads must wait for
+    /// 10.
     pub(crate) fn rebase_barrier(
         &mut self,
         view: View,
@@ -261,7 +273,8 @@ impl Reads {
 }
 
 impl Reads {
-    /// Answers a query, or keeps it until its barrier is executed.
+    /// Answers a query, or keeps it until we have executed every batch that may have been decided
+    /// by now.
     pub(crate) fn on_query(
         &mut self,
         from: ClientProcess,
@@ -269,8 +282,9 @@ impl Reads {
         replica: &Observation<'_>,
         out: &mut Effects,
     ) -> Result<(), Reject> {
-        // The barrier is fixed now. Later commits are concurrent with the read, and waiting for
-        // them could starve it.
+        // The sequence number that the read waits for is fixed on its arrival. Writes that we
+        // commit later are concurrent with the read, so it need not see them, and waiting for them
+        // could starve it.
         let barrier = self.barrier();
         let executed = replica.executed;
         if !replica.may_answer_reads() {
@@ -290,8 +304,9 @@ impl Reads {
         })
     }
 
-    /// Answers the woken watches and the queries whose barrier was executed, up to a limit for one
-    /// step.
+    /// Answers the queries whose awaited batches have been executed, and the watches whose keys
+    /// have changed. The work is limited, so that one step of the event loop does not take too
+    /// long.
     pub(crate) fn answer_pending_reads(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         let now = replica.now;
         let may_answer = replica.may_answer_reads();
@@ -331,8 +346,9 @@ impl Reads {
         }
     }
 
-    /// Answers a query that has passed its barrier, or parks it if it names a revision that we
-    /// lack. `since` is its time of arrival. Returns the work that this took.
+    /// Answers a query whose awaited batches have been executed, or puts it aside if it names a
+    /// revision that we have not reached yet. `since` is its time of arrival. Returns the work that
+    /// this took.
     fn answer_query(
         &mut self,
         from: ClientProcess,
@@ -359,8 +375,8 @@ impl Reads {
         Work(0)
     }
 
-    /// Answers a cheap read immediately, defers an expensive one, and parks one that is ahead of
-    /// this replica.
+    /// Answers a cheap read immediately, and leaves an expensive one to another thread. A read of a
+    /// revision that this replica has not reached yet is kept until that revision exists.
     fn answer_read(
         &mut self,
         from: ClientProcess,
@@ -376,8 +392,9 @@ impl Reads {
         if let Some(ranges) = awaited {
             let query = Query::Read(number, operation);
 
-            // We are behind the revision that the read names. A refusal would make the client ask
-            // others, or order the read, so we park it.
+            // We have not reached the revision that the read names. If we refused the read, the
+            // client would have to ask other replicas or send it through consensus, so we keep it
+            // until we have caught up.
             let barrier = Seq::GENESIS;
             let pending = PendingQuery { from, query, barrier, since };
             let max_bytes = replica.epoch.parameters.bundle_bytes;
@@ -429,8 +446,9 @@ mod invariants {
                 nested: parked, streams;
                 fixed: bytes;
             });
-            // A replica keeps one barrier for each view that it enters while its execution is
-            // behind.
+            // `barriers` gains an entry with each view that the replica enters. It is cleared
+            // whenever the replica enters a view with no batch left to wait for, so it grows only
+            // while execution is behind.
             inspection.at_most("read barriers", barriers.len(), 100);
             inspection.at_most("waiting reads", pending.len(), MAX_QUERIES);
             inspection.at_most("reads that wait for a change", parked.len(), MAX_PARKED);

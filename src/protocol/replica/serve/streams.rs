@@ -35,25 +35,28 @@ const LIMIT_EACH: Usage = Usage { streams: 1_024, bytes: 2 << 20 };
 /// Maximum streams, and bytes of their topics, of all clients together.
 const LIMIT: Usage = Usage { streams: 1 << 14, bytes: 32 << 20 };
 
-/// A page that takes more work than this is left to the worker thread.
+/// A page of watch events that takes more work to compute than this is left to the worker thread.
 const MAX_INLINE_WORK: Work = Work(WORK_PER_STEP.0 / 2);
 
-/// The event loop spends at most one sixteenth of its time on the pages of a client. The worker
-/// makes the others.
+/// The event loop spends at most one sixteenth of its time on computing pages of watch events for
+/// one client. Further pages are left to the worker thread.
 const INLINE_SHARE: u64 = 16;
 
 /// The burst that the rate limit of `INLINE_SHARE` allows each client.
 const INLINE_RESERVE: Span = Span::milliseconds(250);
 
-/// Finding events also uses credit: one byte for this much work. This bounds the CPU time that a
-/// stream can take before the client must send another grant.
+/// A stream's credit is the number of bytes that the client allows us to send. Searching for events
+/// also uses up credit, at one byte for this much work. This bounds the CPU time that a stream can
+/// take before the client must grant more credit.
 const WORK_PER_CREDIT: u64 = 8;
 
-/// The rate limit for a client's pages, as the minimum average time between two of them. Pages that
-/// answer a grant are exempt. A page that is delayed by this limit carries more events instead.
+/// The rate limit for a client's pages of watch events, as the minimum average time between two of
+/// them. A page that directly answers the client's grant (its flow-control message) is exempt. No
+/// events are lost by this limit: a delayed page just carries more of them.
 const PAGE_INTERVAL: Span = Span::microseconds(250);
 
-/// Delayed pages leave together, at multiples of this time.
+/// The send times of rate-limited pages are rounded up to a multiple of this interval, so that many
+/// of them leave together.
 const DELAY_STEP: Span = Span::milliseconds(5);
 
 type StreamKey = (ClientProcess, RequestNumber);
@@ -82,20 +85,23 @@ struct Rates {
 struct Stream {
     id: StreamId,
     topic: Topic,
-    /// Where the next page begins.
+    /// The position in the history at which the next page of events begins.
     position: Position,
-    /// The credit that all pages so far have used.
+    /// How much flow-control credit, in bytes, all pages so far have used.
     spent: u64,
     /// The value of `spent` at which the stream runs out of credit.
     limit: u64,
     /// Whether the client has chosen this replica to send large events in full. Otherwise we send
     /// only their digests, because the client gets the full events from other replicas (RD-13).
     is_carrier: bool,
-    /// The arrival of the last grant; none if the client has cancelled the stream.
+    /// When the client's last grant (its flow-control message) arrived; none if the client has
+    /// cancelled the stream.
     granted: Option<Instant>,
-    /// Whether the last grant is not answered yet.
+    /// Whether we have yet to answer the client's last grant. Each grant is answered with a page,
+    /// even if that page is empty.
     owes_page: bool,
-    /// Whether a deferred page may be on its way. Later pages must not overtake it.
+    /// Whether a page that we left to the worker thread may still be on its way to the client.
+    /// Later pages must not overtake it.
     is_deferred: bool,
     /// When the stream may send its next page, if the client's rate limit has delayed that page.
     turn: Option<Instant>,
@@ -107,8 +113,9 @@ struct Stream {
 #[derive(Default)]
 pub(super) struct Streams {
     all: BTreeMap<StreamKey, Stream>,
-    /// Finds the streams that wait for a changed key. Each stream has one entry, which is dated
-    /// with its last grant so that expired streams can be found, too. A stream without credit waits
+    /// Finds the streams that wait for a changed key. Each stream has one entry, which carries the
+    /// timestamp of the client's last grant (its flow-control message), so that we can also find
+    /// the streams that have expired for lack of grants. A stream that may send no more bytes waits
     /// for no key.
     pub(super) index: Watches<StreamKey>,
     usage: BTreeMap<ClientId, Usage>,
@@ -140,9 +147,9 @@ impl Streams {
 
     /// Whether a woken stream may send a page now. If not, it is woken again when it may.
     ///
-    /// A client's budget for messages is charged for each grant (LI-2), but that covers only the
-    /// page that answers the grant. Other pages need their own rate limit, because one write can
-    /// wake all streams of a client.
+    /// Each grant (the client's flow-control message) is charged to the client's budget for
+    /// messages (LI-2), which pays for the one page of events that answers it. All other pages need
+    /// their own rate limit, because one write can wake all streams of a client.
     fn take_turn(&mut self, key: StreamKey, stream: &mut Stream, now: Instant) -> bool {
         if stream.turn.is_none() && !stream.owes_page {
             let rate = &mut self.rates.entry(key.0.client).or_default().pages;
@@ -189,8 +196,9 @@ impl Streams {
             entry: self.index.add(key, now, Vec::new()),
         });
 
-        // A stream only moves forward. To get lost pages again, the client restarts it under a
-        // higher number, and then its earlier grants no longer count.
+        // A stream's position only moves forward. To get lost pages again, the client restarts the
+        // stream with a higher `restarts` counter. We then ignore grants that still have the old
+        // counter.
         if id.restarts < stream.id.restarts {
             return Err(Reject::Duplicate);
         }
@@ -201,8 +209,9 @@ impl Streams {
             stream.limit = spent;
         }
 
-        // If the client reports as much spent credit as we have counted, it has received our
-        // deferred page, so later pages can no longer overtake that page.
+        // A page from the worker thread adds to `stream.spent`, our count of the flow-control
+        // credit used. If the client's own count has caught up with ours, the client has received
+        // that page, so later pages can no longer overtake it.
         stream.is_deferred &= spent < stream.spent;
 
         // The client may be ahead of this stream, because other replicas have sent it the events
@@ -247,8 +256,8 @@ impl Streams {
         }
     }
 
-    /// Takes out the next stream to examine, with the time of its last grant. Forgets those that
-    /// have ended.
+    /// Takes out the next stream to examine, with the time at which its client last granted it
+    /// credit. Forgets the streams that were cancelled, or have expired for lack of such grants.
     fn take_woken(&mut self, now: Instant) -> Option<(StreamKey, Stream, Instant)> {
         loop {
             let key = self.index.take_woken()?;
@@ -281,7 +290,7 @@ impl Streams {
 type Awaited = Option<Vec<KeyRange>>;
 
 /// An empty list of key ranges, for a stream that no change of the data should wake, for example
-/// because it needs a new grant first.
+/// because the client must first allow it to send more bytes.
 const AWAITS_GRANT: Awaited = Some(Vec::new());
 
 impl Reads {
@@ -298,7 +307,7 @@ impl Reads {
         let result = self.streams.grant(from, grant, replica.now);
         if result == Err(Reject::NotReady) {
             // We have no room for another stream, so we refuse it. If enough replicas refuse, the
-            // client fetches its pages with ordered requests instead (RD-8).
+            // client fetches the events with requests that go through consensus instead (RD-8).
             let epoch = replica.epoch.number();
             let events = List::default();
             let through = position.through;
@@ -313,8 +322,8 @@ impl Reads {
         self.streams.cancel((from, watch));
     }
 
-    /// Sends the pages of the woken streams, up to a limit for one step. The replica must be able
-    /// to answer reads.
+    /// Sends pages of events for the watch streams that were woken, up to a limit of work for one
+    /// step of the event loop. The replica must be able to answer reads.
     pub(super) fn send_pages(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         let now = replica.now;
         let mut spent = Work(0);
@@ -334,7 +343,8 @@ impl Reads {
         }
     }
 
-    /// Sends or defers the next page of a stream. Returns what the stream waits for, and the work.
+    /// Sends a stream's next page of events, or leaves that page to the worker thread. Returns the
+    /// key ranges whose changes should wake the stream again, and the work done here.
     fn send_page(
         &mut self,
         to: ClientProcess,
@@ -351,10 +361,11 @@ impl Reads {
         let max_bytes =
             stream.limit.saturating_sub(spent).min(replica.epoch.parameters.result_bytes);
         if max_bytes == 0 {
-            // Even without credit, we answer each grant with an empty page, whose position shows
-            // the client whether it has missed a page. If a deferred page may be on its way, the
-            // empty page must take the same path. Otherwise it could overtake the deferred page,
-            // and the client would think that one lost.
+            // The client's flow control allows us to send no more events. We still answer each of
+            // its grants (flow-control messages) with an empty page, whose position shows the
+            // client whether it has missed a page. If a page from the worker thread may be on its
+            // way, the empty page must go through the worker, too. Otherwise it could arrive first,
+            // and the client would think the earlier page lost.
             if owes_page && stream.is_deferred {
                 out.defer_answer(DeferredAnswer::page(to, move || (Work(0), empty)));
             } else if owes_page {
@@ -367,14 +378,17 @@ impl Reads {
         let may_work_inline = self.streams.may_work_inline(to.client, replica.now);
         let inline = if may_work_inline { read(&stream.topic, MAX_INLINE_WORK) } else { None };
         let Some((changes, work)) = inline else {
-            // We will not learn where the worker's page ends. So it uses up all credit, and the
-            // stream pauses until the next grant tells us the position.
+            // We leave this page to the worker thread, and will not learn at which event it ends,
+            // so we cannot continue after it. We therefore count all of the stream's flow-control
+            // credit as spent. That pauses the stream until the client's next grant of credit,
+            // which also tells us the new position.
             stream.spent = spent.saturating_add(MAX_CREDIT);
             stream.is_deferred = true;
             let topic = stream.topic.clone();
             let empty = Page { spent: stream.spent, ..empty };
-            // To make progress, a page may have to scan all the changes of one operation, so it may
-            // take as much work as the largest operation.
+            // Computing a page may require scanning all the changes that one operation has made. So
+            // we allow it as much work as the largest operation, or the stream might never get past
+            // such an operation.
             let cap = Work::of_time(replica.epoch.parameters.operation_work);
             out.defer_answer(DeferredAnswer::page(to, move || {
                 let (changes, work) = read(&topic, cap).unwrap_or((None, cap));
@@ -383,8 +397,9 @@ impl Reads {
             return (AWAITS_GRANT, if may_work_inline { MAX_INLINE_WORK } else { Work(0) });
         };
         let mut page = fill_page(empty, changes.as_ref(), is_carrier);
-        // An empty page that answers a grant uses no credit. Otherwise the client would send
-        // another grant to replace that credit, which we would have to answer in turn.
+        // An empty page that only answers the client's grant (its flow-control message) uses none
+        // of the granted bytes. Otherwise the client would send another grant to replace those
+        // bytes, we would answer that one, too, and the exchange would never end.
         if !owes_page || !page.events.is_empty() {
             page.spent = spent.saturating_add(page.cost().max(work.0 / WORK_PER_CREDIT));
         }

@@ -17,9 +17,9 @@
 //! and is simply dropped if it has guessed wrong. A copy shares almost all its memory with the real
 //! state.
 //!
-//! The shadow executes one batch at a time, in a [`Chore`] on another thread. Otherwise a heavy
-//! batch would block the event loop twice, once for the shadow and once for the real state, and
-//! delay votes and timers each time.
+//! The shadow executes one batch at a time, in a [`Chore`] (a background task) on another thread.
+//! Otherwise a heavy batch would block the event loop twice, once for the shadow and once for the
+//! real state, and delay votes and timers each time.
 
 use crate::observation::Observation;
 use crate::{Chore, Effects, Input};
@@ -31,14 +31,15 @@ use quorate_state::Work;
 use std::collections::BTreeMap;
 use std::{fmt, mem};
 
-/// A replica sends tentative replies only while the work of its batches takes less than
-/// `1 / BUSY_FRACTION` of its time, because the shadow executes each batch a second time (TE-5).
+/// A replica sends tentative replies (results of batches that are not decided yet) only while
+/// executing batches takes less than `1 / BUSY_FRACTION` of its time. The reason is that these
+/// replies require executing each batch a second time, on a copy of the state (TE-5).
 ///
 /// This limit also keeps tentative replies below about 2,000 per second. That matters because a
 /// client that gets them from only one replica might otherwise mistake them for a flood (LI-7).
 const BUSY_FRACTION: u64 = 64;
 
-/// The time over which the work is averaged.
+/// The period over which the execution load is averaged for the limit of `BUSY_FRACTION`.
 const RESERVE: Span = Span::seconds(1);
 
 /// A copy of the state that has executed batches which are not decided yet.
@@ -52,8 +53,8 @@ struct Shadow {
     /// The hash chain of executed batches, at the time of the copy and after each batch since.
     /// Comparing it with the real state's chain shows whether both have executed the same batches.
     chains: BTreeMap<Seq, Digest>,
-    /// The shadow is dropped once the real state has executed this number. A long-lived copy would
-    /// keep all the data in memory that the real state has overwritten since.
+    /// The shadow is dropped once the real state has executed this sequence number. A long-lived
+    /// copy would keep all the data in memory that the real state has overwritten since.
     expires: Seq,
 }
 
@@ -82,9 +83,10 @@ impl Shadow {
         let executed = self.executor.execute(digest, batch.as_ref());
         self.chains.insert(self.executor.executed(), self.executor.agreed().chain);
 
-        // Large results get no tentative reply, because sending them twice would take longer than
-        // the message delay that it saves. Nor do refusals for lack of room in the session, because
-        // the operation then stays open and the client has to wait anyway.
+        // Large results get no tentative reply, because the final reply repeats the result, and
+        // sending it twice would take longer than the message delay that we save. Operations that
+        // were refused because their session has no room get none either: such an operation is not
+        // finished, so its client has to wait anyway.
         let mut answers = executed.answers;
         answers.retain(|answer| match &answer.outcome {
             ReplyOutcome::Executed(result) => result.len() <= SMALL_BYTES,
@@ -94,7 +96,8 @@ impl Shadow {
     }
 }
 
-/// A shadow that has executed another batch, with the results.
+/// A shadow (the speculative copy of the state) after it has executed one more batch, together with
+/// the results of that batch.
 #[derive(Clone)]
 pub struct ShadowOutcome {
     shadow: Shadow,
@@ -108,19 +111,21 @@ impl fmt::Debug for ShadowOutcome {
     }
 }
 
-/// Where the one shadow of a replica is.
+/// Where the replica's only shadow (its speculative copy of the state) currently is.
 #[derive(Default)]
 enum Place {
     #[default]
     Nowhere,
     Here(Box<Shadow>),
     InChore,
-    /// A chore has the shadow, but we no longer want it, and drop it when the chore returns.
+    /// A background task is executing a batch on the shadow. We no longer want that shadow, and
+    /// will drop it when the task returns it.
     InAbandonedChore,
 }
 
-/// The shadow, and the measurements that decide whether tentative replies are worth their cost:
-/// agreement must be slow, and this replica nearly idle (TE-5).
+/// The shadow (a copy of the state that executes batches before they are decided), and the
+/// measurements that decide whether replying early from it is worth the cost. That is so only if
+/// agreement is slow and this replica is nearly idle (TE-5).
 #[derive(Default)]
 pub(crate) struct Tentative {
     place: Place,
@@ -144,8 +149,9 @@ impl Tentative {
     }
 
     fn count(&mut self, work: Work, now: Instant) {
-        // We stop adding work once the load is well above the limit. Work is multiplied by
-        // `BUSY_FRACTION`, so an hour of load would otherwise turn tentative replies off for days.
+        // `load` is a rate limiter, which is charged `BUSY_FRACTION` times the duration of the
+        // work, and tentative replies stay off until it has recovered. We stop charging once it is
+        // well above its limit, because recovering from one busy hour would otherwise take days.
         if self.load.excess(now, RESERVE.times(2)) == Span::ZERO {
             self.load.charge(now, work.times(BUSY_FRACTION).time());
         }
@@ -165,11 +171,12 @@ impl Tentative {
         self.count_batch(seq, work, replica.now);
     }
 
-    /// Lets the shadow execute its next batch, if this replica has signed a commit for it (TE-1).
+    /// Lets the shadow (the speculative copy of the state) execute its next batch, if this replica
+    /// has signed a commit for that batch (TE-1).
     pub(crate) fn advance_shadow(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         // A client treats its write as complete once it has enough tentative replies, so its later
-        // reads must see the write. We therefore send such replies only while we may answer reads,
-        // which means that we know our read barrier (RD-3) and trust our state.
+        // reads must see the write. We therefore send such replies only while we may answer reads:
+        // we must trust our state, and know which batches a read has to wait for (RD-3).
         if !self.pays(replica.now) || !replica.may_answer_reads() {
             return self.drop_shadow(out);
         }
@@ -194,8 +201,9 @@ impl Tentative {
         let shadow = match mem::replace(&mut self.place, Place::InChore) {
             Place::Here(shadow) => *shadow,
             _ => {
-                // Copying the state counts as load, because a faulty primary can make us drop one
-                // shadow after another, and so make us copy again and again.
+                // We count the cost of copying the state towards the load at which tentative
+                // replies are turned off. Otherwise a faulty primary could keep us busy copying, by
+                // invalidating one speculative copy after another.
                 self.count(replica.executor.state().work_of_copy(), replica.now);
                 Shadow::of(replica.executor, epoch, view)
             }
@@ -205,7 +213,8 @@ impl Tentative {
         }));
     }
 
-    /// Sends the results of the batch that the shadow has executed (TE-2).
+    /// Sends clients the tentative results of a batch that was executed on the shadow, the
+    /// speculative copy of the state (TE-2).
     pub(crate) fn on_shadowed(
         &mut self,
         outcome: ShadowOutcome,
@@ -219,9 +228,9 @@ impl Tentative {
         let is_wanted = matches!(self.place, Place::InChore);
         if is_wanted && seq > replica.executed && self.pays(replica.now) {
             for answer in answers {
-                // The reply names the shadow's view, even if we have left that view since. It
-                // stands for our commits in that view, and commits of different views must not be
-                // counted together.
+                // The reply names the view in which we signed our commits for the speculatively
+                // executed batches, even if we have left that view since. The client counts the
+                // reply like a commit, and commits of different views must not be counted together.
                 let reply = Reply {
                     client: answer.to.client,
                     number: answer.number,
@@ -231,9 +240,10 @@ impl Tentative {
                     outcome: answer.outcome,
                 };
 
-                // Like any reply, this one is sent only after the log is synced. It is not enough
-                // that our commits for the shadow's batches are on disk: we may have decided the
-                // last batch of the real state by counting a commit of ours that is not synced yet.
+                // Like any reply, this one is sent only after all earlier log records are synced,
+                // and not just those of the speculatively executed batches. The result also depends
+                // on the decided batches before them, and we may have decided the last of those by
+                // counting our own commit, which a crash could still erase.
                 out.reply(answer.to, ToClient::Tentative(reply, shadow.epoch));
             }
         }
@@ -269,8 +279,10 @@ mod invariants {
                 fixed: is_distant, load, counted_through;
             });
             if let Place::Here(shadow) = place {
-                // The shadow expires after one checkpoint interval, which is at most a window, and
-                // it runs at most another window ahead of the real state.
+                // `chains` has one entry for the copied state, and one for each batch executed on
+                // the copy. The copy is dropped once the real state has advanced by a checkpoint
+                // interval (at most one window of sequence numbers), and it runs at most another
+                // window ahead.
                 inspection.at_most(
                     "batches of the shadow",
                     shadow.chains.len(),

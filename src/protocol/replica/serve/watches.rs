@@ -53,8 +53,9 @@ impl<T> Watches<T> {
         }
     }
 
-    /// Wakes the oldest watches, for as long as `is_due` holds for their time of arrival. If
-    /// `is_due` holds for one time, it must also hold for all earlier times.
+    /// Wakes the watches in the order of their arrival, and stops at the first one whose arrival
+    /// timestamp does not satisfy `is_due`. The caller must therefore make sure that if `is_due`
+    /// holds for one timestamp, it also holds for all earlier ones.
     pub(super) fn wake_oldest(&mut self, is_due: impl Fn(Instant) -> bool) {
         while let Some(id) = self.idle.keys().next().filter(|(since, _)| is_due(*since)) {
             self.wake_watch(*id);

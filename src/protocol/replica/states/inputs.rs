@@ -1,4 +1,4 @@
-//! The inputs of `States`: events from execution, from peers, from the disk, and during a start.
+//! The inputs of `States`: events from execution, from peers, from the disk, and during startup.
 
 use super::{Condition, Fetched, Output, OwnState, Stage, States};
 use crate::Save;
@@ -10,7 +10,8 @@ use std::mem;
 impl States {
     // Execution.
 
-    /// Adds the effort that replaying an executed batch after a restart would take (CP-7).
+    /// Adds the estimated cost of replaying an executed batch after a restart to the running total
+    /// (CP-7).
     pub(crate) fn on_executed(&mut self, effort: u64) {
         self.effort += effort;
     }
@@ -22,7 +23,8 @@ impl States {
         self.outputs.push_back(Output::Hash(seq, tree));
     }
 
-    /// Notes that the states up to this checkpoint are hashed, so that they can become durable.
+    /// Notes that the states up to this checkpoint are hashed, so that they can be signed as soon
+    /// as they would survive a crash.
     pub(crate) fn on_hashed(&mut self, seq: Seq) {
         for (_, own) in self.own.range_mut(..=seq) {
             if own.stage == Stage::Hashing {
@@ -36,8 +38,9 @@ impl States {
         self.own.insert(seq, OwnState { stage, tree, effort: self.effort });
     }
 
-    /// Marks the states from `seq` on as possibly wrong. Also forgets the saved states, so that no
-    /// later state counts as durable until a new one has been saved.
+    /// Marks the states from `seq` on as possibly wrong. Also forgets the saved states, so that we
+    /// do not rely on them to reproduce later states after a restart. No later state is then signed
+    /// until a new one has been saved.
     fn suspect_from(&mut self, seq: Seq) {
         for (_, own) in self.own.range_mut(seq..) {
             own.stage = Stage::Suspect;
@@ -62,7 +65,8 @@ impl States {
         true
     }
 
-    /// Takes a fetched state, which ends a divergence.
+    /// Takes a certified state that was fetched from peers. If our own state was wrong, this
+    /// repairs it.
     pub(crate) fn on_fetched(
         &mut self,
         certificate: Verified<CheckpointCertificate>,
@@ -81,15 +85,16 @@ impl States {
 
         // We store the certificate again, because a higher one may have displaced it during the
         // transfer. Without it, the fetched checkpoint could not become stable, and a replica that
-        // fetches more slowly than its peers advance would never move its window.
+        // fetches more slowly than its peers advance would never get a new stable checkpoint.
         if seq > self.stable {
             self.certificates.insert(seq, certificate);
         }
         self.continue_from(seq);
     }
 
-    /// Saves the certified state at `seq`, and drops the earlier states that are not durable yet
-    /// (SY-4). Later states become durable only once this one is on disk (CP-6).
+    /// Saves the certified state at `seq`, and drops the earlier states that a restart could not
+    /// reproduce yet (SY-4). A restart must compute later states from this one, so they count as
+    /// safe from a crash only once this one is on disk (CP-6).
     fn continue_from(&mut self, seq: Seq) {
         self.fetched = Fetched { seq, has_lacked_room: false };
         self.saved.forget_all();
@@ -100,12 +105,12 @@ impl States {
 
     // The disk.
 
-    /// Returns the stable state for saving, if a restart would need a replay effort of at least
-    /// `limit` to reach it (CP-7).
+    /// Returns the state of the stable checkpoint for saving, if reaching it by replaying the log
+    /// after a restart would cost at least `limit` (CP-7).
     ///
-    /// Call this after the start and after each input, and not only when the stable checkpoint
-    /// moves. While saving is overdue, no further checkpoint becomes stable, so a caller that
-    /// waited for one would never begin the save.
+    /// Call this after startup and after each input, and not only when the stable checkpoint moves.
+    /// When saving has fallen too far behind, no further checkpoint becomes stable until a save
+    /// finishes, so a caller that waited for a new stable checkpoint would never begin that save.
     pub(crate) fn take_due_save(&mut self, limit: u64) -> Option<Save> {
         let is_due = !self.is_diverged() && self.saved.is_due(self.stable_state()?, limit);
         is_due.then(|| self.begin_saving(self.stable))
@@ -124,8 +129,9 @@ impl States {
 
     /// Lets a later state take the place of a fetched one that does not fit on the disk (SY-4).
     ///
-    /// If the later checkpoint is within our window, we compute its state by executing batches.
-    /// Otherwise we will fetch it.
+    /// If we have already computed the state of the highest certified checkpoint by executing
+    /// batches, we save that state instead. Otherwise this call only allows a later state to be
+    /// fetched.
     pub(crate) fn on_no_room(&mut self) {
         if self.is_fetched_state_saved() || self.is_diverged() {
             return;
@@ -142,16 +148,18 @@ impl States {
     pub(crate) fn on_log_damaged(&mut self, seq: Seq) {
         self.saved.require(seq);
 
-        // The log learns which state is saved only from a compaction. A state that is saved already
-        // may cover the damage, so we do not wait for the next save.
+        // The log stops depending on the damaged records when a compaction tells it that a later
+        // state is saved. Such a state may be on disk already, so we request a compaction now,
+        // instead of waiting for the next save.
         self.outputs.push_back(Output::Compact);
     }
 
     /// Gives up all states, because one of their values is wrong (ST-14).
     ///
-    /// After an ordinary divergence, we keep the states that match their certificates. Here we
-    /// cannot, because a state's digest is computed from the stored digests of its values, so even
-    /// a state with the certified digest may contain the wrong value.
+    /// When our state merely differs from a checkpoint certificate, we keep the states that match
+    /// their certificates. Here we cannot, because a state's digest is computed from the stored
+    /// digests of its values, so even a state with the certified digest may contain the wrong
+    /// value.
     pub(crate) fn on_wrong_value(&mut self) {
         if self.has_wrong_value() {
             return;
@@ -184,8 +192,9 @@ impl States {
             epoch_start: start,
             stable: start,
             window,
-            // A replica that lags may pass through several epochs without getting a stable
-            // checkpoint in any of them. We raise `oldest_needed` here too, or it would keep one
+            // Old states are deleted when `oldest_needed` rises, which normally happens with each
+            // new stable checkpoint. A replica that lags may pass through several epochs without
+            // getting one, so we also raise the value here. Otherwise the replica would keep one
             // state for each of these epochs.
             oldest_needed: self.stable.min(self.last_durable()),
             own: mem::take(&mut self.own),
@@ -198,7 +207,7 @@ impl States {
         self.delete_unneeded();
     }
 
-    // The steps of a start, in the order in which they are called (ST-7).
+    // The steps of a restart, in the order in which they are called (ST-7).
 
     /// Restores the stable checkpoint from its certificate in the log.
     pub(crate) fn restore_stable(&mut self, certificate: Verified<CheckpointCertificate>) {
@@ -210,13 +219,13 @@ impl States {
     /// has produced a different state. Returns whether the saved state is used.
     ///
     /// An uncertified state may have been computed by another software release, which executes
-    /// differently. If we kept it, this replica would stay on its side of the resulting split,
-    /// whichever release it runs now (CP-10).
+    /// differently. If we kept that state, this replica would go on disagreeing with its peers even
+    /// after its operator has switched to their release (CP-10).
     pub(crate) fn restore_saved(&mut self, seq: Seq, tree: Tree, epoch_end: Option<Seq>) -> bool {
-        // We save a state that we have computed before it is stable only where `must_save` demands
-        // that (CP-6). Such a state may be uncertified, so the replayed state wins if they differ.
-        // Any other saved state above the stable checkpoint was fetched, so a quorum has certified
-        // it.
+        // There are two ways in which a state above the stable checkpoint gets saved. Either we
+        // computed it, and `must_save` demanded the save (CP-6), or we fetched it. A fetched state
+        // was certified by a quorum, so we always trust it. A computed state may be uncertified, so
+        // if replaying the log has given a different state, we prefer the replayed one.
         let may_be_own = self.saved.must_save(seq, epoch_end == Some(seq));
         if may_be_own && self.digest(seq).is_some_and(|replayed| replayed != tree.digest()) {
             assert!(seq > self.stable, "a start computes no saved state up to the stable one");
@@ -246,7 +255,8 @@ impl States {
         }
     }
 
-    /// Ends the start, and makes the restored states durable where possible.
+    /// Ends the restart. Marks each restored state that another restart could reproduce as durable,
+    /// so that it may be signed.
     pub(crate) fn on_started(&mut self, epoch_end: Option<Seq>) {
         self.epoch_end = epoch_end;
         self.make_states_durable();

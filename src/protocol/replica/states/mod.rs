@@ -8,18 +8,19 @@
 //! # The stages of a state
 //!
 //! ```text
-//!  executed     fetched, or replayed     loaded at a start
-//!     │             at a start                  │
+//!  executed     fetched, or replayed     loaded at a restart
+//!     │             at a restart                │
 //!     ▼                 ▼                       ▼
 //!  Hashing ────────▶ Hashed ───────────────▶ Durable ──▶ we sign it. Once a quorum has,
-//!     │                 │    a start could      │        its checkpoint is stable
+//!     │                 │    a restart could    │        its checkpoint is stable
 //!     │                 │    reproduce it       │
 //!     └─────────────────┴─────▶ Suspect ◀───────┘
 //!                       it may be wrong, and is deleted
 //! ```
 //!
-//! Usually, a state is durable as soon as it is hashed, because a restart could compute it again
-//! from the log. The module `saved` decides when the state itself must be written to disk.
+//! A state is **durable** if it would survive a crash. Usually, that is so as soon as it is hashed,
+//! because a restart could compute it again from the log. The module `saved` decides when the state
+//! itself must be written to disk.
 //!
 //! A checkpoint certificate may arrive at any stage, and at a slow replica even before the state
 //! exists. If their digests differ, this replica has **diverged**. It then executes and signs
@@ -61,14 +62,16 @@ pub(crate) enum Output {
     Hash(Seq, Tree),
     /// Write a state to disk, and then call [`States::on_saved`].
     Save(Save),
-    /// Sign what [`States::signable`] allows: a state has become durable, or certified.
+    /// Sign the checkpoints that [`States::signable`] allows. There may be new ones, because
+    /// another state can now survive a crash, or a checkpoint certificate has arrived.
     Vote,
-    /// Move the window to this checkpoint.
+    /// Make this checkpoint stable, which moves the window of sequence numbers that we vote on.
     MakeStable(Verified<CheckpointCertificate>),
     /// Report that our own state differs from this certificate, and fetch the certified state.
     Diverged { certificate: Verified<CheckpointCertificate>, own: Digest },
-    /// Report that a stored value does not match its digest. Also drop the states lent to peers and
-    /// any running state transfer, because they may share that value with our states.
+    /// Report that a stored value does not match its digest. Also drop the snapshots that we keep
+    /// for downloads by others, and any running state transfer, because they may share that value
+    /// with our states.
     WrongValue,
     /// Fetch the latest certified state, unless a transfer is running.
     FetchLatest,
@@ -142,7 +145,7 @@ pub(crate) struct States {
     epoch_start: Seq,
     /// The last sequence number of the epoch, once one of our states has determined it.
     epoch_end: Option<Seq>,
-    /// The certificate for the checkpoint `epoch_end`, once our state there is durable.
+    /// The certificate for the checkpoint `epoch_end`, once our matching state is on disk.
     last_certificate: Option<Verified<CheckpointCertificate>>,
     window: u64,
     stable: Seq,
@@ -153,7 +156,8 @@ pub(crate) struct States {
     /// The total replay effort of the batches that this process has executed: an estimate of what
     /// executing them again after a restart would cost (CP-7).
     effort: u64,
-    /// The replay effort that a restart should not exceed.
+    /// The limit on the cost of replaying the log after a restart, in the same unit as `effort`. We
+    /// save a state when this limit is reached.
     replay_bytes: u64,
 
     is_comparison_due: bool,
@@ -168,16 +172,19 @@ impl States {
 
     /// Takes the next output. After each input, take all of them.
     pub(crate) fn poll(&mut self) -> Option<Output> {
-        // We compare our states with the certificates only after all outputs were taken, and so
-        // after our checkpoint votes were cast. Peers may need those votes, and they may complete a
-        // higher certificate, which then takes precedence.
+        // We compare our states with the checkpoint certificates only after the caller has handled
+        // all outputs, including `Output::Vote`. The comparison may make a checkpoint stable or
+        // find our state wrong, and we could then no longer cast checkpoint votes that peers may
+        // need. Our votes may also complete a higher certificate, which the comparison then
+        // prefers.
         if self.outputs.is_empty() && mem::take(&mut self.is_comparison_due) {
             self.compare_with_certificates();
         }
         self.outputs.pop_front()
     }
 
-    /// Takes the certificate that ends the epoch, once its state is durable (EP-7).
+    /// Takes the certificate of the epoch's last checkpoint, once our matching state is on disk
+    /// (EP-7).
     ///
     /// This is not an `Output`, because all outputs, including those of the agreement, belong to
     /// the old epoch, and must be handled before the next epoch begins.
@@ -185,8 +192,8 @@ impl States {
         self.last_certificate.take()
     }
 
-    /// Marks the states as durable that a restart could reproduce, and begins to save those that
-    /// cannot be reproduced from the log (CP-6).
+    /// Marks each state that a restart could reproduce from our disk as durable, which allows us to
+    /// sign it. Also begins to save those that cannot be reproduced from the log (CP-6).
     fn make_states_durable(&mut self) {
         self.is_comparison_due = true;
         if self.is_diverged() {
@@ -210,9 +217,10 @@ impl States {
     }
 
     fn save_uncertified(&mut self, seq: Seq) {
-        // This state has no certificate yet, so after a split, another software release must be
-        // able to compute it again from the log (CP-10). The records of its last batches may not be
-        // synced yet, so we request a compaction, which syncs the log before the save.
+        // No quorum has certified this state yet, and other software releases may have computed a
+        // different one. If operators then switch releases, the new release must be able to compute
+        // its own version of the state from the log (CP-10). The records of the last batches may
+        // not be synced yet, so we request a compaction, which syncs the log before the save.
         self.outputs.push_back(Output::Compact);
         let save = self.begin_saving(seq);
         self.outputs.push_back(Output::Save(save));
@@ -228,13 +236,14 @@ impl States {
 
     /// Acts on the highest certificate that can be compared with a state of ours.
     ///
-    /// If our state differs from the certificate, we have diverged, and act on that immediately
-    /// (CP-5). If it matches, the checkpoint becomes stable only once our state is durable, because
-    /// we then forget the votes up to that checkpoint (CP-2).
+    /// If our state differs from the certificate, it is wrong, and we report that immediately
+    /// (CP-5). If it matches, the checkpoint becomes stable only once a restart could reproduce our
+    /// state from disk, because a stable checkpoint makes us delete the votes up to it (CP-2).
     fn compare_with_certificates(&mut self) {
-        // After a divergence, no checkpoint becomes stable. One of our later states may match its
-        // certificate, if a write has erased the difference. But the state that we are fetching
-        // will replace it, and we would then be below our own stable checkpoint.
+        // While we know that our state is wrong, no checkpoint becomes stable, even if one of our
+        // later states matches its certificate because a write has erased the difference. We are
+        // fetching a replacement state, which may be older than that checkpoint. Installing it
+        // would then put us below our own stable checkpoint.
         if self.is_diverged() {
             return;
         }
@@ -272,9 +281,10 @@ impl States {
 
     /// Decides which states and certificates are kept.
     fn delete_unneeded(&mut self) {
-        // Replaying the log cannot reproduce a state from before the last fetched state, or from an
-        // earlier epoch. So if such a state is not durable yet, it never will be. Dropping it is
-        // safe, because we have not signed it (CP-1), and have deleted no record because of it
+        // A state becomes `Durable` when a restart could reproduce it by replaying the log. But a
+        // replay begins no earlier than the last fetched state or the start of the epoch, so an
+        // older state that is not `Durable` yet can never reach that stage, and we drop it. That is
+        // safe, because only `Durable` states are signed (CP-1) or allow log records to be deleted
         // (CP-2).
         let first_reachable = self.epoch_start.max(self.fetched.seq);
         let mut garbage = Vec::new();
@@ -293,8 +303,9 @@ impl States {
             self.outputs.push_back(Output::Free(garbage));
         }
 
-        // We keep the highest certificate, because peers need it. But with a slow disk, that
-        // certificate is always ahead of our durable states, so we also keep each lower one whose
+        // We keep the highest certificate, because peers need it. But a checkpoint becomes stable
+        // only once we could reproduce its state from disk, and with a slow disk, the highest
+        // certificate may always be ahead of that. So we also keep each lower certificate whose
         // checkpoint may still become stable here.
         let highest = self.highest_certified();
         let executable = first_reachable..=self.stable.plus(self.window);
@@ -327,14 +338,15 @@ mod invariants {
             // The states since the previous stable checkpoint stay, for peers that still fetch one.
             inspection.at_most("own checkpoints", hashed, 2 * checkpoints);
             inspection.at_most("unhashed states", own.len() - hashed, checkpoints);
-            // Outputs are normally taken after each input, but a replica that halts during its
-            // start leaves a few behind.
+            // Outputs are normally taken after each input, but a replica that halts during startup
+            // leaves a few behind.
             inspection.at_most("outputs about states", outputs.len(), checkpoints);
         }
     }
 
     impl States {
-        /// Whether checkpoints wait for a save that has not begun.
+        /// Whether further checkpoints are blocked until a state is saved, although no save is
+        /// running.
         pub(crate) fn is_stuck(&self) -> bool {
             !self.is_diverged() && self.is_saving_overdue() && !self.saved.is_saving()
         }

@@ -12,8 +12,8 @@ impl States {
         self.condition != Condition::Sound
     }
 
-    /// Whether this replica has diverged because a stored value does not match its stored digest.
-    /// The digests in its state then say nothing reliable about the values (ST-14).
+    /// Whether this replica knows that its state is wrong because a stored value does not match its
+    /// stored digest. The digests in its state then say nothing reliable about the values (ST-14).
     pub(crate) fn has_wrong_value(&self) -> bool {
         self.condition == Condition::WrongValue
     }
@@ -49,12 +49,12 @@ impl States {
 
     // Certificates.
 
-    /// The highest certificate seen since the beginning of the epoch.
+    /// The highest checkpoint certificate seen since the beginning of the epoch.
     pub(crate) fn best(&self) -> Option<&Verified<CheckpointCertificate>> {
         self.certificates.values().next_back()
     }
 
-    /// The highest number with a checkpoint certificate.
+    /// The highest sequence number with a checkpoint certificate.
     pub(crate) fn highest_certified(&self) -> Seq {
         self.best().map_or(self.epoch_start, |certificate| certificate.seq())
     }
@@ -82,7 +82,8 @@ impl States {
         self.own.iter().filter(move |(_, own)| own.stage == stage).map(|(seq, _)| *seq)
     }
 
-    /// The checkpoints whose states are hashed, but not durable yet.
+    /// The checkpoints whose states are hashed, but could not yet be reproduced from our disk after
+    /// a crash.
     pub(crate) fn undurable(&self) -> impl Iterator<Item = Seq> {
         self.at_stage(Stage::Hashed)
     }
@@ -118,15 +119,17 @@ impl States {
 
     /// Whether another state may be fetched (SY-4).
     ///
-    /// Our window moves only once the fetched state is on disk. If we could always replace that
-    /// state with a later one, a slow disk would only ever finish saving states that we have
-    /// already dropped. The exception is a full disk: the fetched state may never fit, while a
-    /// later one may be smaller.
+    /// A fetched checkpoint becomes stable, and lets us vote on later sequence numbers, only once
+    /// its state is on disk. If we could fetch a later state before that, a slow disk would only
+    /// ever finish saving states that we have already replaced, and no checkpoint would become
+    /// stable. The exception is a full disk: the fetched state may never fit, while a later one may
+    /// be smaller.
     pub(crate) fn may_fetch_state(&self) -> bool {
         self.is_fetched_state_saved() || self.fetched.has_lacked_room
     }
 
-    /// The saved state below which the log may be deleted (CP-8).
+    /// The latest checkpoint whose state and certificate are both on disk. The log below it may be
+    /// deleted (CP-8).
     pub(crate) fn saved_and_certified(&self) -> Seq {
         self.saved.certified()
     }
@@ -135,7 +138,8 @@ impl States {
         self.stable_state().is_some_and(|stable| self.saved.effort_up_to(stable) >= SMALL_EFFORT)
     }
 
-    /// Whether further checkpoints must wait until the stable state is saved (CP-7).
+    /// Whether a restart would have to replay so much of the log that new checkpoints must wait to
+    /// be signed until the state of the stable checkpoint is saved (CP-7).
     pub(super) fn is_saving_overdue(&self) -> bool {
         self.stable_state().is_some_and(|stable| self.saved.is_overdue(stable, self.replay_bytes))
     }

@@ -3,34 +3,37 @@
 //!
 //! A replica that signs a checkpoint promises that the state survives a crash. To write each such
 //! state would repeat what the log has already: the batches that lead to it. So most states are
-//! only **durable**: a start can compute them from a saved state and the log.
+//! only **durable**: a restart can compute them from a saved state and the log.
 //!
 //! ```text
 //! saved                            stable
 //!   ▼                                ▼
 //!  1024 ── 1152 ── 1280 ── 1408 ── 1536 ── 1664 ── 1700 executed
-//!   └───────── a start executes these batches again ────┘
+//!   └──────── a restart executes these batches again ───┘
 //! ```
 //!
-//! The more batches follow the saved state, the longer a start takes. So their **effort** is added
-//! up, and at a limit the stable state is saved in the background.
+//! The more batches follow the saved state, the longer a restart takes. So their **effort** (the
+//! estimated cost of replaying them) is added up, and at a limit the stable state is saved in the
+//! background.
 
 use quorate_core::types::{Digest, Seq};
 use quorate_message::{Batch, CheckpointCertificate};
 use quorate_state::Work;
 
-/// The fixed effort of replaying a batch, in addition to its size. It accounts for reading the
-/// batch's votes and verifying its certificate.
+/// The fixed cost of replaying a batch after a restart, in bytes, which is added to the batch's
+/// size. It accounts for reading the batch's votes and verifying its certificate.
 const BATCH_BYTES: u64 = 4 << 10;
 
-/// Replay effort is measured in bytes, and a second of execution counts as this many.
+/// The cost of replaying the log after a restart is estimated in bytes. To convert execution time
+/// to that unit, one second counts as this many bytes.
 const BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// If the batches since the last saved state amount to less effort than this, so little has changed
-/// that saving the state takes only some tens of milliseconds.
+/// If replaying the batches since the last saved state would cost less than this (see `effort_of`),
+/// so little has changed that saving the state takes only some tens of milliseconds.
 pub(crate) const SMALL_EFFORT: u64 = 8 << 20;
 
-/// The effort to execute a batch again at a start, in bytes.
+/// Estimates the cost ("effort") of executing a batch again after a restart. The unit is bytes: the
+/// result is the batch's size or its execution time converted to bytes, whichever is larger.
 pub(crate) fn effort_of(batch: Option<&Batch>, work: Work) -> u64 {
     let of_size = BATCH_BYTES + batch.map_or(0, Batch::size) as u64;
     let of_work = work.0 / (1_000_000_000 / BYTES_PER_SECOND);
@@ -42,28 +45,30 @@ pub(crate) fn effort_of(batch: Option<&Batch>, work: Work) -> u64 {
 pub(super) struct Milestone {
     pub(super) seq: Seq,
     pub(super) digest: Digest,
-    /// The total replay effort of the batches that this process had executed when it reached this
-    /// state.
+    /// The estimated cost of replaying all batches that this process had executed when it reached
+    /// this state. The difference between two states is the cost of getting from one to the other
+    /// after a restart.
     pub(super) effort: u64,
 }
 
 /// The states that are on disk, or on their way there.
 #[derive(Default)]
 pub(super) struct SavedStates {
-    /// The latest saved state from which the log leads to the current one. None after a state
-    /// transfer or in a new epoch, until its first state is saved.
+    /// The latest saved state from which replaying the log would reproduce the current state. None
+    /// after a state transfer or in a new epoch, until its first state is saved.
     latest: Option<Milestone>,
     /// The states that are being written, in ascending order.
     pending: Vec<Milestone>,
-    /// The latest saved state that is known to have a certificate on disk.
+    /// The latest saved state that is known to have its checkpoint certificate on disk, too.
     certified: Seq,
-    /// The log is damaged up to this number, so a state at or above it must be saved soon, even if
-    /// the replay effort is still below the limit.
+    /// The log is damaged up to this sequence number, so a restart could not replay it. A state at
+    /// or above this number must therefore be saved soon, even if no routine save is due.
     required: Seq,
 }
 
 impl SavedStates {
-    /// The state below which the log may be deleted (CP-8).
+    /// The latest checkpoint whose state and certificate are both on disk. The log below it may be
+    /// deleted (CP-8).
     pub(super) fn certified(&self) -> Seq {
         self.certified
     }
@@ -73,11 +78,12 @@ impl SavedStates {
         self.required = self.required.max(seq);
     }
 
-    /// Whether a new state must be saved before it is durable (CP-6).
+    /// Whether a new state must itself be written to disk in order to survive a crash, because
+    /// replaying the log could not reproduce it (CP-6).
     pub(super) fn must_save(&self, seq: Seq, ends_epoch: bool) -> bool {
         match self.pending.last().or(self.latest.as_ref()) {
-            // A start does not replay the batches of earlier epochs, so the last state of an epoch
-            // must be on disk for the next epoch to start from.
+            // A restart does not replay the batches of earlier epochs, so the last state of an
+            // epoch must be on disk for the next epoch to start from.
             Some(newest) => ends_epoch && newest.seq < seq,
             None => true,
         }
@@ -95,9 +101,10 @@ impl SavedStates {
 
     /// Whether the stable state should be saved (CP-7).
     pub(super) fn is_due(&self, stable: Milestone, limit: u64) -> bool {
-        // We begin no save while another one is running. The running save may make ours
-        // unnecessary. It may also be for a later state that we have voted for, which we would
-        // lose, because saving a state deletes the saved states above it.
+        // We begin no save while another one is running, for two reasons. The running save may make
+        // this one unnecessary. And it may be writing a later state whose checkpoint we have
+        // signed. Saving a state deletes the saved states above it, so we would lose that later
+        // state.
         let Some(latest) = self.latest.filter(|_| self.pending.is_empty()) else { return false };
         let is_uncertified = self.certified < latest.seq;
         let is_required = latest.seq < self.required && self.required <= stable.seq;
@@ -105,7 +112,8 @@ impl SavedStates {
             && (is_uncertified || is_required || self.effort_up_to(stable) >= limit)
     }
 
-    /// Whether saving lags so far behind that no further checkpoint may become durable (CP-7).
+    /// Whether saving lags so far behind that a restart would have to replay twice the `limit`. New
+    /// checkpoints must then wait to be signed until a save has finished (CP-7).
     ///
     /// Only the batches up to the stable checkpoint count, so that saving the stable state always
     /// ends the wait. If later batches counted, too, a single checkpoint interval with heavy
@@ -132,8 +140,8 @@ impl SavedStates {
     /// Handles the report that a state is on disk. Returns whether it was still expected.
     pub(super) fn on_saved(&mut self, seq: Seq, digest: Digest, stable: Seq) -> bool {
         // We compare the digest, too, because a state transfer may have replaced a wrong state at
-        // this number while it was being written. The report for the wrong state must not make us
-        // believe that the new one is on disk.
+        // this sequence number while it was being written. The report for the wrong state must not
+        // make us believe that the new one is on disk.
         let is_reported = |state: &Milestone| state.seq == seq && state.digest == digest;
         let Some(index) = self.pending.iter().position(is_reported) else { return false };
         self.latest = self.pending.drain(..=index).next_back();
@@ -146,7 +154,8 @@ impl SavedStates {
         true
     }
 
-    /// Notes a certificate that is in the log, or is part of an epoch proof.
+    /// Notes a checkpoint certificate that is stored on disk, either in the log or in the proof of
+    /// an epoch change.
     pub(super) fn on_certificate(&mut self, certificate: &CheckpointCertificate) {
         let is_for_latest = self.latest.is_some_and(|latest| {
             latest.seq == certificate.seq() && latest.digest == certificate.digest()
@@ -156,7 +165,7 @@ impl SavedStates {
         }
     }
 
-    /// Notes a state that a start has found on disk.
+    /// Notes a state that was found on disk during a restart.
     pub(super) fn restore(&mut self, state: Milestone) {
         self.latest = Some(state);
     }

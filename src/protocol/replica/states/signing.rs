@@ -44,8 +44,10 @@ impl States {
         }
 
         let may_go_on_from = |previous: Seq| {
-            // A peer that has switched to our release cannot sign `previous` a second time, so we
-            // also count its matching votes for later checkpoints.
+            // We sign a checkpoint only if a quorum agrees with our state at the previous one. A
+            // peer that signed a different state there, and has since switched to our software
+            // release, cannot sign `previous` a second time. So its matching votes for later
+            // checkpoints count, too.
             let peers = shared.values().filter(|latest| **latest >= previous).count();
             let has_quorum = peers + 1 >= epoch.committee().quorum();
 

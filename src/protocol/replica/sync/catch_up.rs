@@ -1,4 +1,5 @@
-//! Statuses, markers, responses to fetches, and fetches of commit certificates (TR-2, SY-1).
+//! Status messages, markers (probes for lost messages), responses to fetches, and fetches of commit
+//! certificates (TR-2, SY-1).
 //!
 //! Each replica reports its status to the others now and then. So replicas catch up after lost
 //! messages or a partition, even if no client sends a request.
@@ -63,7 +64,8 @@ impl Synchroniser {
             Fetch::Stable(above) if replica.states.highest_certified() > above => {
                 send_stable(from, replica, out);
             }
-            // Offered requests are in the mempool, so catching up has no answer to this fetch.
+            // With this fetch, the primary asks for client requests that we have announced to it.
+            // The caller answers it from the mempool, so there is nothing to send here.
             Fetch::Offered(..) => return Err(Reject::NotHere),
             Fetch::NewView(_) | Fetch::Stable(_) => return Err(Reject::NotHere),
             Fetch::Part(seq, path, since, bytes) => {
@@ -76,7 +78,8 @@ impl Synchroniser {
     // Status.
 
     /// Sends the status to all peers if it is due. Also does the other periodic work with the same
-    /// interval, such as sending markers and repeating an open complaint.
+    /// interval, such as probing for lost messages, and repeating our complaint (a call for a view
+    /// change) until we have entered the view that it asks for.
     pub(crate) fn tick_status(
         &mut self,
         pool: &Pool,
@@ -96,8 +99,10 @@ impl Synchroniser {
         if let Some(wanted) = watchdog.open_complaint(replica) {
             out.send(To::Everyone, PeerMessage::Complaint(wanted));
         }
-        // The members sign the first checkpoint of an epoch again (EP-7), but a peer's status does
-        // not show whether it lacks that certificate. So we repeat our vote for it unasked.
+        // An epoch's first checkpoint is stable from the beginning, but the new members must still
+        // sign it to give it a certificate (EP-7). A peer's status does not show whether the peer
+        // lacks that certificate, so we repeat our vote with each status until we have the
+        // certificate ourselves.
         let first_vote = replica.agreement.own_checkpoint_votes().next();
         if let Some(vote) = first_vote.filter(|vote| vote.body.seq == replica.agreement.stable()) {
             out.send(To::Everyone, PeerMessage::Checkpoint(vote.clone()));
@@ -109,7 +114,9 @@ impl Synchroniser {
                 has_offered,
                 ..self.deliveries.next_marker(peer, now)
             };
-            // Answers to one peer leave in order, so the marker follows all earlier ones.
+            // The marker tells the peer that whatever we sent before it, and has not arrived, is
+            // lost. We queue it as an answer, because answers to one peer leave in order, so it
+            // cannot overtake any of them.
             out.answer(peer, vec![PeerMessage::Marker(marker)]);
         }
         self.fetch_decided(replica, out);
@@ -132,9 +139,10 @@ impl Synchroniser {
 
     fn status(&self, replica: &Observation<'_>) -> StatusMessage {
         let executed = replica.provable_through;
-        // We report at most one window of slots above our executed number. The window's end alone
-        // is not enough of a limit, because a replica that fetches the first state of an epoch may
-        // have executed far less than the window's start.
+        // The status has one entry for each sequence number above `executed`, and we limit their
+        // count to the window size. Stopping at `window_end` would not be enough, because the
+        // window begins at the stable checkpoint, and a replica that is still fetching the first
+        // state of an epoch may have executed far less than that.
         let max = executed.plus(replica.epoch.parameters.window).min(replica.window_end);
         let last = replica.highest_seen().min(max).max(executed);
         let slots = (executed.0 + 1..=last.0).map(|seq| slot_status(Seq(seq), replica)).collect();
@@ -271,9 +279,10 @@ impl Synchroniser {
 
     /// Whether to ask a peer for a decision or its batch.
     ///
-    /// Usually we ask even a peer that has deleted the batch, because its refusal makes us begin a
-    /// state transfer. During a transfer, we ask only the peers that still have the batch, because
-    /// executing their batches may be faster than the transfer (SY-1).
+    /// Usually we ask even a peer that has deleted the batch, because its refusal is what makes us
+    /// begin a state transfer. Once a transfer is running, such refusals are useless. We still ask
+    /// the peers that have the batch, because executing batches may catch us up before the transfer
+    /// does (SY-1).
     pub(super) fn is_worth_asking(&self, peer: ReplicaId, seq: Seq) -> bool {
         !self.is_in_transfer() || !self.peers.has_deleted(peer, seq)
     }
@@ -347,7 +356,7 @@ fn decided_from(start: Seq, replica: &Observation<'_>) -> Vec<PeerMessage> {
     numbers.map_while(|seq| replica.executable(Seq(seq))).map(message).collect()
 }
 
-/// Returns how far agreement on a number has come.
+/// Returns how far agreement on a sequence number has come.
 fn slot_status(seq: Seq, replica: &Observation<'_>) -> SlotStatus {
     if replica.certificates.is_decided(seq) {
         return SlotStatus::Decided;
@@ -390,8 +399,8 @@ fn help_with_checkpoints(
     replica: &Observation<'_>,
     out: &mut Effects,
 ) {
-    // A replica that was removed may stop only once it has seen the certificate for the first
-    // checkpoint of the new epoch, so we send it ours (EP-13).
+    // A replica that was removed from the cluster may shut down only once it has seen the
+    // certificate for the first checkpoint of the new epoch, so we send it ours (EP-13).
     let has_left = !replica.epoch.committee().has(from) && status.stable == replica.epoch.start();
     if has_left || status.stable < replica.states.highest_certified() {
         send_stable(from, replica, out);

@@ -24,9 +24,10 @@ struct Untaken {
 
 #[derive(Default)]
 struct Recipient {
-    /// The timestamp of the peer's last status, by the peer's clock.
+    /// The timestamp of the peer's last status message, by the peer's clock.
     status: Instant,
-    /// The timestamp of the peer's last marker, by the peer's clock.
+    /// The timestamp of the peer's last marker, by the peer's clock. A marker is a small message
+    /// that arrives after everything sent before it, and so reveals lost messages.
     marker: Option<Instant>,
     /// When we sent our last marker to the peer.
     marked: Instant,
@@ -34,12 +35,13 @@ struct Recipient {
     taken: Instant,
     /// When we last sent lost messages to the peer again.
     repeated: Option<Instant>,
-    /// The nonce of the peer's last start query, and when we answered that query.
+    /// The nonce of the peer's last start query (which it sends before it begins to vote, after a
+    /// restart or in a new epoch), and when we answered that query.
     start_query: Option<(Nonce, Instant)>,
     untaken: VecDeque<Untaken>,
     untaken_bytes: u64,
-    /// Whether the peer's last status showed that its window ends below our stable checkpoint, so
-    /// that it would discard our proposals.
+    /// Whether the peer's last status showed that the range of sequence numbers which it accepts
+    /// ends below our stable checkpoint, so that it would discard our proposals.
     is_beyond_window: bool,
 }
 
@@ -73,8 +75,10 @@ impl Deliveries {
         let recipient = self.recipients.entry(from).or_default();
         recipient.status = status.sent;
         recipient.is_beyond_window = is_beyond_window;
-        // The status echoes the timestamp of the last marker that the peer got from us. We ignore a
-        // time after our last marker, because it is either a lie or from before our restart.
+        // The status echoes the timestamp of the last marker (a probe queued behind all our other
+        // messages) that the peer got from us, so nothing that we sent earlier is still in transit.
+        // We ignore a timestamp later than that of our last marker, because it is either a lie or
+        // from before our restart.
         let own =
             status.markers.iter().find(|(of, sent)| *of == self.id && *sent <= recipient.marked);
         if let Some((_, taken)) = own {
@@ -87,7 +91,8 @@ impl Deliveries {
         self.recipients.entry(from).or_default().marker = Some(marker.sent);
     }
 
-    /// The times in the peers' last markers, for this replica's status.
+    /// The timestamp of the last marker (a probe for lost messages) from each peer. Our status
+    /// echoes these, so that each peer learns which of its messages are no longer in transit.
     pub(super) fn received_markers(&self) -> List<(ReplicaId, Instant)> {
         self.recipients
             .iter()
@@ -111,8 +116,9 @@ impl Deliveries {
             .is_none_or(|recipient| recipient.repeated.is_none_or(|at| at < recipient.taken))
     }
 
-    /// Returns the time of our last marker that the peer has confirmed. If its last status lacks a
-    /// message that we sent before this time, that message is lost.
+    /// Returns the time before which all our messages to the peer have either arrived or been lost.
+    /// If the peer's last status lacks a message that we sent before this time, that message is
+    /// lost, and not merely delayed.
     pub(crate) fn taken(&self, by: ReplicaId) -> Instant {
         self.recipients.get(&by).map(|recipient| recipient.taken).unwrap_or_default()
     }
@@ -121,8 +127,8 @@ impl Deliveries {
         self.recipients.entry(to).or_default().repeated = Some(now);
     }
 
-    /// Whether to answer a start query. We do so if the query is new, or if our earlier answer to
-    /// it was lost.
+    /// Whether to answer a start query, with which a peer asks what we know before it begins to
+    /// vote. We do so if the query is new, or if our earlier answer to it was lost.
     pub(crate) fn try_answer_start(&mut self, to: ReplicaId, nonce: Nonce, now: Instant) -> bool {
         let recipient = self.recipients.entry(to).or_default();
         let is_due =
@@ -140,8 +146,8 @@ impl Deliveries {
         self.recipients.keys().copied()
     }
 
-    /// Whether a peer can use another proposal: its window is not too far behind, and not too many
-    /// bytes of earlier proposals are still on their way to it.
+    /// Whether a peer can use another proposal: its stable checkpoint is not too far behind ours,
+    /// and not too many bytes of earlier proposals are still on their way to it.
     pub(super) fn has_room(&self, peer: ReplicaId, parameters: &Parameters) -> bool {
         let limit = parameters.batch_bytes.saturating_mul(MAX_UNTAKEN_BATCHES);
         self.recipients
@@ -158,9 +164,9 @@ impl Deliveries {
         now: Instant,
     ) {
         let recipient = self.recipients.entry(to).or_default();
-        // A replica that does not vote sends no prepares, and confirms proposals only with its
-        // statuses, so its list could grow long. Once the list is full, we merge each new proposal
-        // into the last entry.
+        // An entry leaves `untaken` when the peer confirms the proposal by a prepare or a status
+        // message. A replica that does not vote sends no prepares, so its list could grow long. To
+        // bound the list, we merge each new proposal into the last entry once the list is full.
         let is_full = recipient.untaken.len() as u64 >= parameters.window;
         let merged =
             is_full.then(|| recipient.untaken.pop_back()).flatten().map_or(0, |last| last.bytes);
@@ -168,8 +174,8 @@ impl Deliveries {
         recipient.untaken_bytes += bytes;
     }
 
-    /// Notes a peer's prepare, which shows that our proposals up to its number have arrived. The
-    /// peer's next status would show that, too, but later.
+    /// Notes a peer's prepare, which shows that our proposals up to its sequence number have
+    /// arrived. The peer's next status would show that, too, but later.
     pub(crate) fn on_prepare(&mut self, by: ReplicaId, seq: Seq) {
         if let Some(recipient) = self.recipients.get_mut(&by) {
             recipient.take_proposals(|proposal| proposal.seq <= seq);
@@ -189,7 +195,8 @@ mod invariants {
                 counted: recipients;
                 fixed: id;
             });
-            // Learners get proposals too, and are no members.
+            // The recipients are not limited to members, because replicas that are about to join
+            // get proposals, too.
             inspection.one_per_replica("recipients", recipients.len());
             recipients.check_invariants(inspection);
         }

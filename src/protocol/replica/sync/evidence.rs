@@ -1,4 +1,5 @@
-//! Sends the evidence that this replica has found to its peers (EV-1, TR-8).
+//! Sends peers the evidence that this replica has found: two conflicting signed messages, which
+//! prove their signer faulty (EV-1, TR-8).
 //!
 //! Evidence can be megabytes long if it consists of two conflicting new-views. If we sent it to all
 //! peers at once, it would fill the links during the view change that it causes, and correct
@@ -37,8 +38,8 @@ impl UnsentEvidence {
         self.copies.extend(peers.into_iter().map(|peer| (peer, Arc::clone(&evidence))));
     }
 
-    /// Sends queued evidence to the next peer, if the pause has passed and no view change is in
-    /// progress.
+    /// Sends queued evidence of a replica's misbehaviour to the next peer, if the pause after the
+    /// previous copy has passed and no view change is in progress.
     pub(super) fn tick(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         if replica.views.is_active()
             && self.next_due <= replica.now

@@ -20,10 +20,12 @@ use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{Fetch, PeerMessage};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum batches fetched at once, as a multiple of the window.
+/// Maximum batches fetched at once, as a multiple of the window size (the count of sequence numbers
+/// that may be in progress).
 const MAX_BATCHES_PER_NUMBER: u64 = 2;
 
-/// How often we try to fetch a missing proposal if its number is already decided.
+/// How often we try to fetch a missing proposal if a batch is already decided for its sequence
+/// number.
 const MAX_FETCHES_ONCE_DECIDED: usize = 3;
 
 /// After the first vote for a missing proposal, we wait for the fetch timeout divided by this
@@ -35,7 +37,7 @@ const GRACE_DIVISOR: u64 = 16;
 pub(crate) enum Missing {
     /// The batch with this digest.
     Batch(Digest),
-    /// The proposal for this number in the current view.
+    /// The proposal for this sequence number in the current view.
     Proposal(Seq),
 }
 
@@ -121,7 +123,7 @@ impl Fetches {
 }
 
 impl Synchroniser {
-    /// Fetches the missing items that are not on their way, in the order of their numbers.
+    /// Fetches the missing items that are not on their way, in the order of their sequence numbers.
     pub(crate) fn tick_fetches(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         self.sources.note_examined(replica.now);
         self.fetches.due = None;
@@ -171,8 +173,8 @@ impl Synchroniser {
     ) {
         let item = Missing::Batch(digest);
 
-        // A faulty primary can propose the same batch for two numbers. We record the higher number,
-        // because we need the batch until we have got past both.
+        // A faulty primary can propose the same batch for two sequence numbers. We record the
+        // higher one, because we need the batch until we have got past both.
         if let Some(search) = self.fetches.missing.get_mut(&item) {
             search.whereabouts.seq = search.whereabouts.seq.max(whereabouts.seq);
             return;
@@ -186,11 +188,11 @@ impl Synchroniser {
         self.try_fetch(item, replica, out);
     }
 
-    /// Cancels the fetches for numbers that a newly installed state already covers.
+    /// Cancels the fetches for sequence numbers that a newly installed state already covers.
     ///
-    /// The peers have deleted those batches, and will never answer. The open fetches would use up
-    /// our limit, and could keep us, as a new primary, from fetching the batches for our new-view
-    /// (VC-10).
+    /// The peers have deleted those batches, and will never answer. The unanswered fetches would
+    /// use up our limit on concurrent fetches, and could keep us, as a new primary, from fetching
+    /// the batches for our new-view (VC-10).
     pub(crate) fn on_state_installed(&mut self, replica: &Observation<'_>) {
         self.fetches.missing.retain(|_, search| search.whereabouts.seq > replica.executed);
         let is_passed = |download: &Download| match download {
@@ -259,7 +261,8 @@ impl Synchroniser {
         }
     }
 
-    /// Returns until when this replica waits for the primary's copy of an item.
+    /// Returns the time until which we hold off fetching an item, because the primary's own message
+    /// with it may still be on its way.
     fn expects_copy_until(
         &self,
         item: Missing,
@@ -268,9 +271,10 @@ impl Synchroniser {
     ) -> Option<Instant> {
         let Whereabouts { seq, primary, .. } = search.whereabouts;
 
-        // A faulty primary could send its data very slowly, to keep the next primary behind. So we
-        // stop waiting when its view ends, and after one view-change timeout at the latest, well
-        // before the others would skip our turn as primary for lagging (VC-21).
+        // A faulty primary could send its data very slowly to make us lag, and the others skip a
+        // lagging replica when it is its turn to be the primary (VC-21). So we stop waiting for the
+        // primary when its view ends, and after one view-change timeout at the latest, which is
+        // normally well below the lag at which we would be skipped.
         let primary = primary.filter(|primary| *primary == replica.views.primary());
         let limit = search.since.plus(replica.view_change_timeout);
         let expected = self.sources.expects_proposal_until(primary?, seq).map(|at| at.min(limit));
@@ -319,8 +323,9 @@ impl Synchroniser {
 
     /// Whether to go on fetching a proposal.
     ///
-    /// For a decided number, the proposal only lets this replica vote. That is worth a few fetches
-    /// of a small batch, and only while peers may still be deciding that number.
+    /// Once a batch is decided, we can execute it without its proposal, which we then need only in
+    /// order to vote. Our vote may still help peers that have not decided yet. So we make a few
+    /// attempts, but only if the batch is small and recent.
     fn needs_proposal(&self, search: &Search, replica: &Observation<'_>) -> bool {
         let seq = search.whereabouts.seq;
         let is_worth_a_vote = |digest| {

@@ -17,21 +17,24 @@ use quorate_state::Tree;
 use std::collections::BTreeMap;
 use std::mem;
 
-/// A state is no longer kept if the peer has not asked for this time.
+/// We drop the state that we keep for a peer's download if the peer has requested no part of it for
+/// this long.
 const MAX_PEER_PAUSE: Span = Span::seconds(30);
 
-/// A state is no longer kept for clients if none has asked for this time. This is shorter than for
-/// peers, because other clients may be waiting for the place.
+/// We drop a state that we keep for clients' downloads if no client has requested a part of it for
+/// this long. This is shorter than for peers, because we keep only a few states for all clients
+/// together, and others may be waiting.
 const MAX_CLIENT_PAUSE: Span = Span::seconds(10);
 
-/// If a client needs a place for a new download, it loses a state of its own that it has not asked
-/// for within this time.
+/// If a client begins a download while we already keep `MAX_CLIENT_STATES` states, we may drop one
+/// that we keep for the same client, if that state was not requested for this long.
 const MAX_OWN_PAUSE: Span = Span::seconds(1);
 
 /// Maximum states that a replica keeps for all clients together.
 const MAX_CLIENT_STATES: usize = 2;
 
-/// After this time, a client must give its place to another one that wants it.
+/// Once we have kept a state for one client's download for this long, we may drop it to make room
+/// for another client's download.
 const CLIENT_TURN: Span = Span::seconds(600);
 
 /// Time between two measurements of a state's memory.
@@ -59,7 +62,7 @@ struct Loan {
 #[derive(Default)]
 pub(crate) struct LentStates {
     loans: BTreeMap<Borrower, Loan>,
-    /// States whose loans have ended, to be freed.
+    /// States that we no longer keep for any download, and whose memory is yet to be freed.
     returned: Vec<Tree>,
 }
 
@@ -68,13 +71,14 @@ impl LentStates {
         self.loans.len()
     }
 
-    /// Ends all loans, because the states may be wrong.
+    /// Drops all states that we keep for downloads, because they may be wrong.
     pub(crate) fn end_all(&mut self) {
         self.end_if(|_, _| true);
     }
 
-    /// Returns the state at `seq` for a borrower, and begins or renews its loan. `own` is that
-    /// state if the replica still holds it anyway; otherwise only an existing loan can supply it.
+    /// Returns the state at `seq` for a peer or client that downloads it, and begins or renews its
+    /// loan, which keeps that state in memory for the download. `own` is that state if the replica
+    /// still holds it anyway; otherwise only an existing loan can supply it.
     fn lend(&mut self, to: Borrower, seq: Seq, own: Option<&Tree>, now: Instant) -> Option<Tree> {
         if let Some(tree) = own {
             let measure_at = Some(now.plus(MEASURING_INTERVAL));
@@ -87,9 +91,9 @@ impl LentStates {
         Some(loan.tree.clone())
     }
 
-    /// Returns the state at `seq` for a client, and keeps it in one of the places for clients if
-    /// possible. A client that gets no place is served only for as long as the replica holds that
-    /// state anyway.
+    /// Returns the state at `seq` for a client, and keeps it for the rest of the download if one of
+    /// the `MAX_CLIENT_STATES` places for such states is available. Otherwise the client is served
+    /// only for as long as the replica holds that state anyway.
     fn lend_to_client(
         &mut self,
         client: ClientId,
@@ -144,9 +148,9 @@ impl Place {
     }
 }
 
-/// Finds a place of this client whose download seems to be finished. Clients never report the end
-/// of a download, so we have to guess, or a client's earlier downloads could make its next one
-/// fail.
+/// Among the states that we keep for this client, finds one whose download seems to be finished. We
+/// have to guess, because clients never report the end of a download. We keep only a few states, so
+/// a client's finished downloads could otherwise leave no room for its next one.
 fn finished_download(places: &[Place], client: ClientId, now: Instant) -> Option<Place> {
     let own = || places.iter().filter(|place| place.occupant == client);
     let is_finished = |place: &&Place| {
@@ -156,8 +160,9 @@ fn finished_download(places: &[Place], client: ClientId, now: Instant) -> Option
     own().find(is_finished).copied()
 }
 
-/// The place that another client must give up, if all are taken. The later state goes first,
-/// because less of its download is lost.
+/// Chooses which state of another client to drop, to make room for the download of `client`. A
+/// client must give way if all kept states are its own, or if its state was kept for `CLIENT_TURN`.
+/// We prefer to drop the later state, because less of its download is lost.
 fn place_to_take(places: &[Place], client: ClientId, now: Instant) -> Option<Place> {
     let has_all_places = |occupant| places.iter().all(|place| place.occupant == occupant);
     let must_yield = |place: &Place| {
@@ -177,9 +182,9 @@ impl LentStates {
         replica: &Observation<'_>,
         out: &mut Effects,
     ) -> Option<Tree> {
-        // We send no part of a state that we know to differ from its certificate. After a split,
-        // several diverged replicas ask each other for the certified state, and the peer would take
-        // a part of ours for a forgery.
+        // We send no part of a state that we know to differ from its certificate. When software
+        // releases have computed different states, several replicas with a wrong state ask each
+        // other for the certified one, and the peer would take a part of ours for a forgery.
         if replica.states.contradicts_certificate(seq) {
             return None;
         }
@@ -203,7 +208,8 @@ impl LentStates {
         tree
     }
 
-    /// Ends the loans that nobody uses, and periodically measures how much memory the others hold.
+    /// Drops the kept states that nobody is downloading any more, and periodically measures how
+    /// much memory the others hold.
     pub(crate) fn review_lent_states(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         let now = replica.now;
         self.end_if(|borrower, loan| {
@@ -223,7 +229,7 @@ impl LentStates {
         }
     }
 
-    /// Gives up a lent state that holds too much memory.
+    /// Drops a state that we keep for a download, if it holds too much memory.
     pub(crate) fn on_state_measured(
         &mut self,
         seq: Seq,
@@ -231,9 +237,10 @@ impl LentStates {
         replica: &Observation<'_>,
         out: &mut Effects,
     ) {
-        // A lent state keeps alive whatever has been replaced since. Under steady writes, that soon
-        // includes the whole history of changes. So the limit allows for all of it, or no long
-        // download could finish.
+        // An old snapshot keeps all data in memory that the current state has replaced since. Under
+        // steady writes, that soon includes the store's whole history of changes, whose size is at
+        // most `history_bytes`. The limit must therefore be above that size, or no long download
+        // could finish.
         let parameters = &replica.epoch.parameters;
         let limit = parameters.history_bytes.saturating_add(parameters.data_bytes / 4);
         self.end_if(|_, loan| loan.seq == seq && bytes > limit);
@@ -248,7 +255,8 @@ impl LentStates {
 
         // Freeing a state on another thread is worthwhile only if that releases memory, which it
         // does not while the replica still holds the same state. We skip such states, because a
-        // peer could otherwise cause a chore with each request, by switching between them.
+        // peer could otherwise cause a background task with each request, by asking for two of our
+        // current states alternately.
         returned.retain(|tree| !replica.states.has_tree(tree));
         if !returned.is_empty() {
             out.chore(Chore::free(returned));

@@ -14,13 +14,13 @@ use std::sync::Arc;
 pub(crate) struct LatestVotes(BTreeMap<VoteKind, Arc<SignedVote>>);
 
 impl LatestVotes {
-    /// Returns the votes to include in a start answer. `entered` is the last view that we have
-    /// entered.
+    /// Returns those of a peer's votes that we show it after its restart, so that it can check
+    /// whether its disk has lost any. `entered` is the last view that we have entered.
     ///
     /// We leave out a large vote of an earlier view, such as a new-view, if the peer has signed a
-    /// commit since. That commit reveals the same loss of data (TR-8). Otherwise each former
-    /// primary would get its old new-view from all peers at once, which takes seconds on a slow
-    /// link.
+    /// commit since. A disk that has lost the large vote has also lost the later commit, so showing
+    /// the commit is enough (TR-8). Otherwise each former primary would get its old new-view from
+    /// all peers at once, which takes seconds on a slow link.
     pub(crate) fn worth_showing(&self, entered: View) -> Vec<SignedVote> {
         let committed_in = self.0.get(&VoteKind::Commit).map(|commit| commit.id().view);
         let is_outdated = |view: View| view < entered && committed_in >= Some(view);
@@ -35,13 +35,13 @@ impl LatestVotes {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Lag {
     caught_up_at: Instant,
-    /// A time, and the number that the leader had executed then. When the follower reaches that
-    /// number, `caught_up_at` advances to that time.
+    /// A timestamp, and the sequence number that the leader had executed then. When the follower
+    /// reaches that sequence number, `caught_up_at` advances to that timestamp.
     next_mark: (Instant, Seq),
 }
 
 impl Lag {
-    /// Notes the numbers that both have executed.
+    /// Notes the last sequence numbers that the follower and the leader have executed.
     pub(crate) fn measure(&mut self, follower: Seq, leader: Seq, now: Instant) {
         let (marked_at, mark) = self.next_mark;
         if follower >= mark.min(leader) {
@@ -50,7 +50,8 @@ impl Lag {
         }
     }
 
-    /// The follower has executed everything that the leader had executed at this time.
+    /// Returns the latest moment for which the follower is known to have caught up: it has executed
+    /// everything that the leader had executed by then.
     pub(crate) fn caught_up_at(&self) -> Instant {
         self.caught_up_at
     }
@@ -68,7 +69,8 @@ struct Peer {
     lag: Lag,
     /// When this replica last answered the peer's status with checkpoint messages.
     helped: Option<Instant>,
-    /// When this replica last sent the peer the epoch proofs that lead to the current epoch.
+    /// When this replica last sent the peer the certificates that prove the epoch changes up to the
+    /// current epoch.
     epoch_proofs_sent: Option<Instant>,
     /// The time from which this replica forwards the current new-view to the peer, if the peer
     /// still lacks it.
@@ -78,7 +80,7 @@ struct Peer {
 }
 
 impl Peer {
-    /// Returns the last number that the peer has executed.
+    /// Returns the last sequence number that the peer has executed.
     fn executed(&self) -> Seq {
         self.status.as_ref().map_or(Seq::GENESIS, |status| status.executed)
     }
@@ -125,7 +127,7 @@ impl Peers {
         self.peers.get(&peer).is_some_and(|peer| peer.is_disconnected)
     }
 
-    /// Notes the numbers that a voting peer and this replica have executed.
+    /// Notes the last sequence numbers that a voting peer and this replica have executed.
     pub(crate) fn measure_lag(&mut self, from: ReplicaId, executed: Seq, own: Seq, now: Instant) {
         self.peers.entry(from).or_default().lag.measure(executed, own, now);
     }
@@ -152,7 +154,8 @@ impl Peers {
         heard.count() + 1 >= members.quorum()
     }
 
-    /// The number of members that would take long to save their states, by their own word.
+    /// The number of members that would take long to save their states, according to their status
+    /// messages.
     pub(crate) fn count_with_much_to_save(&self) -> usize {
         let statuses = self.peers.values().filter_map(|peer| peer.status.as_ref());
         statuses.filter(|status| status.has_much_to_save).count()
@@ -202,7 +205,8 @@ impl Peers {
         self.status_due = self.status_due.min(now.plus(interval));
     }
 
-    /// Returns the peers that have executed a number, each with the last one that it has executed.
+    /// Returns the peers that have executed `seq`, each with the last sequence number that it has
+    /// executed.
     pub(crate) fn with_executed(&self, seq: Seq) -> impl Iterator<Item = (ReplicaId, Seq)> {
         self.peers
             .iter()
@@ -210,20 +214,21 @@ impl Peers {
             .filter(move |(_, executed)| *executed >= seq)
     }
 
-    /// Whether a peer has deleted the batch with this number, by its own word.
+    /// Whether a peer has deleted the batch with this sequence number, according to its last status
+    /// message.
     pub(crate) fn has_deleted(&self, peer: ReplicaId, seq: Seq) -> bool {
         let status = self.peers.get(&peer).and_then(|peer| peer.status.as_ref());
         status.is_some_and(|status| status.stable >= seq)
     }
 
-    /// Returns the highest number that at least `count` peers report having executed.
+    /// Returns the highest sequence number that at least `count` peers report having executed.
     pub(crate) fn executed_by(&self, count: usize) -> Seq {
         let mut numbers = Vec::from_iter(self.peers.values().map(Peer::executed));
         numbers.sort_unstable();
         numbers.into_iter().nth_back(count - 1).unwrap_or_default()
     }
 
-    /// Returns the number of peers that are in a view and have executed a number.
+    /// Returns the number of peers that report having entered `view` and executed `seq`.
     pub(crate) fn count_ahead(&self, view: View, seq: Seq) -> usize {
         let statuses = self.peers.values().filter_map(|peer| peer.status.as_ref());
         let is_ahead = |status: &&StatusMessage| {
@@ -259,7 +264,8 @@ impl Peers {
 
     // Latest messages.
 
-    /// Whether to send a peer the proofs of this epoch now: once per `pause`.
+    /// Whether to send a peer in an earlier epoch the certificates that prove the current one. We
+    /// do so at most once per `pause`.
     pub(crate) fn try_send_epoch_proofs(
         &mut self,
         to: ReplicaId,

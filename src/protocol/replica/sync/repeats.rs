@@ -52,8 +52,8 @@ impl Synchroniser {
         }
     }
 
-    /// Repeats the messages that a peer's status shows to be lost, unless our previous repetition
-    /// may still be in transit.
+    /// Repeats the messages that a peer's periodic status message shows to be lost, unless our
+    /// previous repetition may still be in transit.
     pub(super) fn repeat_lost(
         &mut self,
         to: ReplicaId,
@@ -109,7 +109,8 @@ impl Synchroniser {
         }));
     }
 
-    /// Returns the votes within its window that a peer in the same view has lost.
+    /// Returns our proposals and votes that a peer in the same view has lost, for the sequence
+    /// numbers that the peer currently accepts.
     fn votes_to_resend(
         &mut self,
         to: ReplicaId,
@@ -126,8 +127,8 @@ impl Synchroniser {
         for (seq, slot) in replica.views.slots(status.executed.next()).filter(is_settled) {
             let index = usize::try_from(seq.since(status.executed) - 1).unwrap_or(usize::MAX);
             let has = status.slots.get(index).copied().unwrap_or(SlotStatus::Empty);
-            // We do not repeat the proposal for a decided number, because the peer can fetch a
-            // decided batch from any replica.
+            // We do not repeat the proposal for a decided sequence number, because the peer can
+            // fetch a decided batch from any replica.
             let lacks_proposal = has == SlotStatus::Empty && !replica.certificates.is_decided(seq);
             if lacks_proposal
                 && replica.views.is_primary()
@@ -156,10 +157,10 @@ impl Synchroniser {
 
 /// Returns how long a peer must have lacked the new-view before this replica sends it (TR-7).
 ///
-/// The peer's status can only show that no copy from *us* is on its way. The primary's copy usually
-/// is, and further copies would slow it down. But a faulty primary may withhold the new-view, or
-/// send it slowly. So we allow the primary the time that it would need on the slowest supported
-/// link, and then the backups forward the new-view one after another.
+/// The peer's status message can only show that no copy from *us* is in transit. Usually the
+/// primary's copy is, and further copies would only slow it down. But a faulty primary may withhold
+/// the new-view, or send it slowly. So we allow the primary the time that it would need on the
+/// slowest supported network, and then the backups forward the new-view one after another.
 fn wait_before_forwarding(to: ReplicaId, watchdog: &Watchdog, replica: &Observation<'_>) -> Span {
     let bytes = replica.views.entered().map_or(0, |entered| wire::size(&entered.body));
     if replica.views.is_primary() || bytes <= SMALL_BYTES {
@@ -169,15 +170,17 @@ fn wait_before_forwarding(to: ReplicaId, watchdog: &Watchdog, replica: &Observat
     let one_copy = transfer_time(bytes as u64).min(watchdog.timeouts.view_change());
     let all_copies = one_copy.times(committee.size() as u64 - 1).min(watchdog.timeouts.deadline());
 
-    // The turns begin with the id after the peer's, so that no backup must serve all peers.
+    // The backups take turns in the cyclic order of their ids, beginning after the recipient's id.
+    // So different recipients are served by different backups first.
     let distance = |member: ReplicaId| member.0.wrapping_sub(to.0);
     let is_earlier = |member: &ReplicaId| (1..distance(replica.id)).contains(&distance(*member));
     let earlier_turns = committee.replicas().filter(is_earlier).count();
     all_copies.plus(one_copy.times(earlier_turns as u64))
 }
 
-/// Returns the evidence against the primary of a view that this replica wants to leave (EV-1).
-/// Large evidence is not repeated, because it would hold up that view change (TR-8).
+/// Returns our proof that the primary of the peer's view is faulty, if we have one and want to
+/// leave that view (EV-1). Large evidence is not repeated, because it would hold up that view
+/// change (TR-8).
 fn evidence_for(
     status: &StatusMessage,
     watchdog: &Watchdog,

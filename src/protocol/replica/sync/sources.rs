@@ -15,11 +15,11 @@ use quorate_message::{ActiveEpoch, Marker, TimeShares};
 use quorate_state::tree::Path;
 use std::collections::BTreeMap;
 
-/// Maximum open downloads of one kind from one peer.
+/// Maximum outstanding requests for one kind of download from one peer.
 pub(super) const MAX_OPEN: usize = 8;
 
-/// Maximum bytes of the open downloads of one kind from one peer, estimated from the size of that
-/// peer's recent responses.
+/// Maximum bytes that may be outstanding for one kind of download from one peer, estimated from the
+/// size of that peer's recent responses.
 const MAX_OPEN_BYTES: usize = 2 << 20;
 
 /// The assumed size of a peer's first response.
@@ -29,8 +29,8 @@ const FIRST_BYTES: usize = 512 << 10;
 /// of that size.
 const DECAY_DIVISOR: usize = 8;
 
-/// We remember a peer's last response time, as a sign of how slow our link is, for this many times
-/// its own length.
+/// A peer's last response time tells us how slow our own network link may be. We use that
+/// measurement for this many times its duration: a response that took 1 s counts for 10 s.
 const MEMORY_FACTOR: u64 = 10;
 
 /// While data keeps arriving, a download's timeout is extended by at most this many times the
@@ -47,9 +47,9 @@ pub(crate) enum Download {
     Part(Seq, Path),
 }
 
-/// Each kind of download has its own limit of open requests at a peer, and its own shares of
-/// waiting time. Otherwise, unanswered requests for batches that the correct peers have deleted
-/// would keep us from asking those peers for the state.
+/// The limit on outstanding requests to a peer, and the account of how long we have waited for that
+/// peer, are kept separately for each kind of download. Otherwise, unanswered requests for batches
+/// that the correct peers have deleted would keep us from asking those peers for the state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Batch,
@@ -93,8 +93,9 @@ impl Attempts {
 struct Request {
     download: Download,
     asked: Instant,
-    /// False if the peer had already used up its share of our waiting time when we asked. The
-    /// request then counts as late from the start, so we may ask another peer at once.
+    /// False if, when we asked, we had already spent much more time waiting for this peer than for
+    /// the others. The request then counts as timed out from the start, so we may ask another peer
+    /// at once.
     is_awaited: bool,
 }
 
@@ -111,7 +112,7 @@ struct Source {
     /// How long the peer's last response took. We use this value until `remembered_until`.
     response_time: Span,
     remembered_until: Instant,
-    /// The peer's own proposals up to this number have arrived, or never will.
+    /// The peer's own proposals up to this sequence number have arrived, or never will.
     proposed: Seq,
 }
 
@@ -126,12 +127,13 @@ impl Source {
         open < MAX_OPEN && bytes < MAX_OPEN_BYTES
     }
 
-    /// The extension of download timeouts that this peer's response times would justify, if they
-    /// are caused by our own link being slow.
+    /// Returns by how much we should extend the timeouts of downloads, assuming that this peer's
+    /// response times are caused by our own network link being slow.
     ///
-    /// An open download counts only with the time that it has taken so far. Its mere existence says
-    /// nothing about the link, because a faulty primary can make us ask correct peers again and
-    /// again for a proposal that they have deleted.
+    /// An unanswered request counts only with the time that it has taken so far. We do not treat
+    /// every unanswered request as a sign of a slow link, because a faulty primary could then
+    /// extend our timeouts, by making us ask correct peers again and again for a proposal that they
+    /// have deleted.
     fn suggested_extension(&self, now: Instant) -> Span {
         let waits = self.open.iter().map(|request| now.since(request.asked));
         let remembered = (self.remembered_until > now).then_some(self.response_time);
@@ -142,8 +144,8 @@ impl Source {
 /// How long a download may take.
 #[derive(Clone, Copy)]
 struct Patience {
-    /// The time after the request, or after the last data from the peer if that is later, at which
-    /// a download becomes late.
+    /// A download times out ("becomes late") this long after the request, or after the last data
+    /// from the peer if that is later.
     timeout: Span,
     /// The time after the request at which a download becomes late even if data keeps arriving.
     limit: Span,
@@ -165,7 +167,8 @@ pub(crate) struct Sources {
     members: Committee,
     sources: BTreeMap<ReplicaId, Source>,
     shares: [TimeShares; KINDS.len()],
-    /// The time up to which our waiting for open downloads has been added to `shares`.
+    /// The moment up to which `shares`, the account of how long we have waited for each peer, has
+    /// been updated.
     charged: Instant,
     /// When the downloads were last examined.
     examined: Instant,
@@ -189,10 +192,11 @@ impl Sources {
         }
     }
 
-    // Shares of time.
+    // Accounting for the time that we spend waiting for each peer.
 
-    /// Adds the time since the last call to the shares of the peers that we were waiting for. Call
-    /// this before each change to the open downloads.
+    /// Charges the time since the last call to the peers whose responses we were waiting for, so
+    /// that slow peers are asked less often. Call this before each change to the outstanding
+    /// requests.
     fn charge_waits(&mut self, now: Instant) {
         let since = std::mem::replace(&mut self.charged, now);
         if since == now || self.sources.values().all(|source| source.open.is_empty()) {
@@ -210,9 +214,9 @@ impl Sources {
         }
     }
 
-    /// Adds a whole timeout to the share of a peer whose request has brought nothing. We may not
-    /// ask again until our next status, so even a quick failure costs us more than the time that it
-    /// took.
+    /// Charges a whole timeout of waiting to a peer that we have asked in vain, so that it is asked
+    /// less often. The time that the request really took would be too little, because after a
+    /// failure we may not retry until our next periodic status message.
     pub(super) fn charge_failure(&mut self, peer: ReplicaId, kind: Kind) {
         self.shares[kind as usize].charge(&[peer], self.patience.timeout, self.members);
     }
@@ -239,8 +243,8 @@ impl Sources {
         self.sources.entry(from).or_default().delivered_at = Some(now);
     }
 
-    /// Closes the download that a peer has answered, and notes the time and size of the response.
-    /// Returns whether the download was open.
+    /// Removes the request that a peer has answered, and notes the duration and size of the
+    /// response. Returns whether that request was outstanding.
     pub(super) fn on_response(
         &mut self,
         from: ReplicaId,
@@ -265,7 +269,8 @@ impl Sources {
         true
     }
 
-    /// Leaves a peer room for only two downloads, until its responses turn out to be small.
+    /// Assumes that a peer's responses will be large, which limits it to two outstanding requests
+    /// of each kind until its responses turn out to be small.
     pub(super) fn expect_large_responses(&mut self, from: ReplicaId) {
         self.sources.entry(from).or_default().expected_bytes = Some(MAX_OPEN_BYTES / 2);
     }
@@ -282,14 +287,16 @@ impl Sources {
         open.extract_if(.., |request| is_declined(&request.download)).count() > 0
     }
 
-    /// Forgets the downloads that a marker shows to be lost (TR-2).
+    /// Handles a peer's marker, a message that arrives after its responses to all our earlier
+    /// requests. Those requests that are still unanswered must be lost, so we forget them (TR-2).
     pub(super) fn on_marker(&mut self, from: ReplicaId, marker: Marker, now: Instant) {
         self.charge_waits(now);
         let source = self.sources.entry(from).or_default();
         source.proposed = source.proposed.max(marker.proposed);
 
-        // A marker repeats the time of the status that it answers. A time in the future is from
-        // before our restart, so that marker says nothing about the downloads that are open now.
+        // `marker.status` echoes the timestamp of our last status message that the peer had
+        // received. A timestamp in the future must be from before our restart, so such a marker
+        // says nothing about the requests that are outstanding now.
         if marker.status > now {
             return;
         }
@@ -305,10 +312,10 @@ impl Sources {
 
     /// Returns how long downloads may take now.
     ///
-    /// Arriving data extends a timeout only as far as the response times of more than `f` peers
-    /// justify. At least one of these peers is correct, so our own link may really be congested.
-    /// Without this limit, a faulty peer could send a batch that the next view needs very slowly,
-    /// and so stall a correct primary.
+    /// While a peer keeps sending data, we extend its timeout, but only as far as more than `f`
+    /// peers have been slow to respond. At least one of these peers is correct, so our own network
+    /// link may really be congested. Without this limit, a faulty peer could send a batch that the
+    /// next view needs very slowly, and so stall a correct primary.
     fn patience_at(&self, now: Instant, timeout: Span) -> Patience {
         let suggested = self.sources.values().map(|source| source.suggested_extension(now));
         let mut suggested = Vec::from_iter(suggested.filter(|extension| *extension > Span::ZERO));
@@ -317,7 +324,7 @@ impl Sources {
         Patience { timeout, limit: timeout.plus(extension).min(self.patience.limit) }
     }
 
-    /// Returns when the next download becomes late.
+    /// Returns when the next download times out.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let patience = self.patience_at(self.examined, self.patience.timeout);
         self.late_times(patience, |_| true).filter(|late_at| *late_at > self.examined).min()
@@ -341,14 +348,14 @@ impl Sources {
             .map(move |(source, request)| patience.late_at(source, request))
     }
 
-    /// Whether a download that matches `is_meant` is open and not late yet.
+    /// Whether a download that matches `is_meant` is outstanding, and has not timed out yet.
     pub(super) fn awaits(&self, now: Instant, is_meant: impl Fn(&Download) -> bool) -> bool {
         let patience = self.patience_at(now, self.patience.timeout);
         self.late_times(patience, is_meant).any(|late_at| late_at > now)
     }
 
-    /// Whether a peer has left a download open, and sent no data, for longer than even the slowest
-    /// link could explain.
+    /// Whether a peer has left a request unanswered, and sent no data, for longer than even the
+    /// slowest link could explain.
     pub(super) fn is_unresponsive(&self, peer: ReplicaId, now: Instant) -> bool {
         let Some(source) = self.sources.get(&peer) else { return false };
         let is_long_ago = |time: Instant| now.since(time) > self.patience.limit;
@@ -389,7 +396,7 @@ impl Sources {
     }
 
     /// Like [`Sources::ask`], but uses `timeout` to decide whether earlier requests for this
-    /// download are late.
+    /// download have timed out.
     pub(super) fn ask_after(
         &mut self,
         timeout: Span,
@@ -410,8 +417,9 @@ impl Sources {
         Some(peer)
     }
 
-    /// Returns the candidate to ask next: one of the best rank that has had the least of our
-    /// waiting time. Returns none if these candidates already have too many open downloads.
+    /// Returns the peer to ask next. Among the candidates of the lowest rank, we pick one of those
+    /// for which we have spent the least time waiting so far. Returns none if all of those already
+    /// have too many outstanding requests.
     pub(super) fn choose(
         &mut self,
         kind: Kind,
@@ -421,8 +429,9 @@ impl Sources {
         self.charge_waits(now);
         let patience = self.patience_at(now, self.patience.timeout);
 
-        // Within a rank, peers with a late download come last. A dead peer then delays us by only
-        // one timeout, instead of being asked again until it has used up its share of time.
+        // Within a rank, peers with a timed-out request come last. A dead peer then delays us by
+        // only one timeout. Otherwise we would keep asking it for as long as we had spent less time
+        // waiting for it than for the others.
         let mut by_priority: BTreeMap<_, Vec<ReplicaId>> = BTreeMap::new();
         for (peer, rank) in candidates {
             let source = self.sources.entry(peer).or_default();
@@ -532,8 +541,8 @@ mod tests {
         assert_eq!(Vec::from_iter(asked), [0, PATIENCE.timeout.0, PATIENCE.limit.0]);
     }
 
-    /// TR-3: the last download on a slow link has no other open download to compare with, so the
-    /// time of an earlier response counts.
+    /// TR-3: a peer that sends slowly gets extra time only if other peers are slow, too. When no
+    /// other download is in progress, that is judged by the duration of an earlier response.
     #[test]
     fn trickling_source_gets_twice_as_long_as_a_correct_one_took() {
         let mut sources = sources();
@@ -547,8 +556,8 @@ mod tests {
         assert_eq!(asked_again, Some(150 + PATIENCE.timeout.0 + 2 * 150));
     }
 
-    /// TR-5: a faulty peer votes early for each number, so that it is the only one that we can ask
-    /// for the proposal, and then answers just before the timeout.
+    /// TR-5: a faulty peer votes early for each sequence number, so that it is the only one that we
+    /// can ask for the proposal, and then answers just before the timeout.
     #[test]
     fn only_candidate_is_not_awaited_beyond_its_share() {
         let mut sources = sources();

@@ -45,7 +45,7 @@ impl Transfer {
         Transfer { target, assembly, cuts: Cuts::default(), excluded: BTreeSet::new() }
     }
 
-    /// Turns to a later checkpoint. Keeps the fetched parts.
+    /// Switches the transfer to the state of a later checkpoint. Keeps the fetched parts.
     fn retarget(self, target: Verified<CheckpointCertificate>) -> Transfer {
         let assembly = self.assembly.retarget(target.digest(), &self.cuts);
         Transfer::new(target, assembly)
@@ -53,10 +53,11 @@ impl Transfer {
 
     /// Whether too few peers are left that could send the rest of this state (SY-3).
     ///
-    /// Switching to a later checkpoint wastes all parts that are on their way. So we require a
-    /// quorum less one of useless peers: the faulty peers and those that are behind are fewer than
-    /// that, and cannot force a switch at each checkpoint. Peers that we cannot reach count, too,
-    /// because we would otherwise wait for them until a partition ends.
+    /// If so, we switch to a later checkpoint, which wastes all parts that are on their way. We
+    /// therefore wait until `quorum - 1` peers have proved useless. The faulty peers, together with
+    /// the correct ones that have not reached this checkpoint, are fewer than that, so they cannot
+    /// force a switch at each checkpoint. Unreachable peers count as useless, too, because we would
+    /// otherwise wait for them until a partition ends.
     fn is_state_gone(&self, sources: &Sources, replica: &Observation<'_>) -> bool {
         let members = replica.epoch.committee();
         let useless = replica.others().filter(|peer| {
@@ -156,8 +157,8 @@ impl Synchroniser {
                 };
 
                 // If our state is an earlier version of the target, we can ask the peers for just
-                // the changes since then. That does not work if we have diverged or lack the
-                // cluster's first state, because the peers never had our state.
+                // the changes since then. That does not work if our state is wrong, or if we lack
+                // the cluster's first state, because the peers never had our state.
                 let is_unrelated = replica.states.is_diverged() || replica.executor.lacks_base();
                 let download = if is_unrelated { TreeDownload::new } else { TreeDownload::later };
                 Transfer::new(target, download(digest, own))
@@ -210,15 +211,16 @@ impl Synchroniser {
             None => Err(Reject::Unrequested),
         };
 
-        // A correct peer ends a part early if the next values are large. At first, only that peer
-        // is asked for what it has left out. We limit its open requests, so that it does not take
-        // all of these values, and other sources can get some later.
+        // A correct peer sends a smaller part than we allowed if the next values are large. At
+        // first, we ask only that peer for the values that it has left out. We lower its limit of
+        // outstanding requests, so that we do not request all these large values from it at once,
+        // and can fetch some from other peers later.
         if self.transfer.as_ref().is_some_and(|transfer| transfer.has_ended_early(&path, bytes)) {
             self.sources.expect_large_responses(from);
         }
 
-        // Even after a useless answer, the peer has one open download less, so we may be able to
-        // request another part.
+        // Even after a useless answer, the peer has one outstanding request less, so we may be able
+        // to request another part.
         self.continue_transfer(replica, out);
         result
     }
@@ -250,8 +252,8 @@ impl Synchroniser {
         Ok(())
     }
 
-    /// Fetches the parts that are missing, late or lost. Turns to a later checkpoint if the peers no
-    /// longer have this state.
+    /// Fetches the parts that are missing, including those whose requests have timed out or were
+    /// lost. Switches to a later checkpoint if the peers no longer have this state.
     pub(crate) fn continue_transfer(&mut self, replica: &Observation<'_>, out: &mut Effects) {
         let Some(transfer) = &self.transfer else { return };
         let is_gone = transfer.is_state_gone(&self.sources, replica);
@@ -263,12 +265,14 @@ impl Synchroniser {
         }
     }
 
-    /// Lets a transfer ask its excluded peers again, if `f + 1` are excluded and there is no later
-    /// certified state to switch to (SY-3).
+    /// Lets a transfer ask the peers again that it had excluded for lacking the state or sending a
+    /// wrong part. We do so if `f + 1` are excluded and there is no later certified state to switch
+    /// to (SY-3).
     ///
     /// At least one excluded peer is correct, and may have obtained the state since. That holds
-    /// even if it sent a wrong part, which a correct peer can do after a split. The peers that are
-    /// not excluded may be faulty, and never answer.
+    /// even if it sent a wrong part, which a correct peer can do if its software release has
+    /// computed a different state. We cannot rely on the remaining peers alone, because they may
+    /// all be faulty, and never answer.
     pub(super) fn reconsider_sources(&mut self, replica: &Observation<'_>) {
         if let Some(transfer) = &mut self.transfer
             && transfer.excluded.len() >= replica.epoch.committee().weak_quorum()

@@ -1,14 +1,15 @@
 //! Complaints, and when they end a view (VC-4, VC-6).
 //!
-//! A complaint says "I want this view or a later one". A replica joins in once `W` (that is,
-//! `f + 1`) members have complained, and leaves its view once a quorum of `Q` members have. So the
-//! faulty replicas cannot end a view by themselves, and no correct replica leaves a view alone.
+//! A complaint says "I want this view or a later one". A replica joins in once `f + 1` members have
+//! complained, and leaves its view once a quorum has. So the faulty replicas cannot end a view by
+//! themselves, and no correct replica leaves a view alone.
 
 use crate::ViewChangeReason;
 use quorate_core::types::{Committee, ReplicaId, View};
 use std::collections::BTreeMap;
 
-/// The highest view that each member wants in this epoch.
+/// The highest view that each member has called for in this epoch. Such a call is a complaint:
+/// unlike a view-change, it does not stop its sender from voting in the current view.
 pub(crate) struct Complaints {
     id: ReplicaId,
     wanted: BTreeMap<ReplicaId, View>,
@@ -49,7 +50,7 @@ impl Complaints {
     }
 
     /// Returns the highest view that `f + 1` members want, if this replica does not want it yet.
-    /// One of these members is correct, so this replica joins their complaint (VC-6).
+    /// One of these members is correct, so this replica should call for that view, too (VC-6).
     pub(crate) fn view_to_join(&self, current: View, committee: Committee) -> Option<View> {
         let own = self.wanted_by(self.id).max(current);
         self.wanted_by_at_least(committee.weak_quorum()).filter(|view| *view > own)

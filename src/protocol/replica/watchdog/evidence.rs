@@ -1,7 +1,9 @@
 //! Evidence against faulty replicas, which ends their views (EV-1, VC-21).
 //!
-//! Safety does not need evidence. But a primary that equivocates can delay all requests without
-//! ever exceeding a timeout. Evidence ends its view at once. It counts in its epoch only.
+//! Evidence is a pair of conflicting messages that one replica has signed. Safety does not need it.
+//! But a primary that equivocates can delay all requests without ever exceeding a timeout. Evidence
+//! ends such a primary's view at once. It is valid only in the epoch in which the messages were
+//! signed.
 
 use quorate_core::types::{ReplicaId, View};
 use quorate_core::wire;
@@ -16,8 +18,9 @@ pub const MAX_EVIDENCE: usize = 64;
 const MAX_EVIDENCE_BYTES: u64 = 4 << 20;
 
 /// Maximum size of a record of evidence that is written again when the log is compacted, in bytes.
-/// A restart may forget larger records. That only lets the accused replica be the primary again,
-/// because the node keeps a copy for the operators in a separate file.
+/// Larger records may be lost in a restart. The only consequence is that the accused replica can
+/// become the primary again. Operators still have the evidence, because the node keeps a copy for
+/// them in a separate file.
 pub const MAX_REPEATED_EVIDENCE_BYTES: usize = 64 << 10;
 
 /// Whether two records accuse the same replica of the same kind of conflict.
@@ -25,7 +28,8 @@ fn is_same_accusation(first: &Evidence, second: &Evidence) -> bool {
     first.accused() == second.accused() && discriminant(first) == discriminant(second)
 }
 
-/// The evidence of this epoch, and the primaries that this replica skips because of it.
+/// The proofs from this epoch that a replica has signed conflicting messages. This replica skips
+/// the views in which such a replica would be the primary.
 pub(crate) struct Accusations {
     epoch: Arc<ActiveEpoch>,
     records: Vec<Verified<Evidence>>,

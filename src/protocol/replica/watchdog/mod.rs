@@ -54,14 +54,16 @@ use terms::Terms;
 use timeout::Timeouts;
 
 /// A replica that lags by more than this is skipped when it is its turn to be the primary. The unit
-/// is the status interval of an idle cluster (VC-21).
+/// is the interval between the status messages of an idle replica (VC-21).
 const MAX_LAG_INTERVALS: u64 = 3;
 
-/// We allow the primary this many times a batch's nominal execution time before we count its
-/// silence, because its machine may be slow (VC-1).
+/// The primary sends nothing while it executes a batch, and its machine may be slow. So we tolerate
+/// its silence for this many times the batch's estimated execution time before the timeout begins
+/// to run (VC-1).
 const MAX_SLOWNESS: u64 = 6;
 
-/// Watches the primary, and decides when this replica should complain about it.
+/// Watches the primary, and decides when this replica should complain about it, which means calling
+/// for a view change.
 pub(crate) struct Watchdog {
     pub(crate) complaints: Complaints,
     pub(crate) timeouts: Timeouts,
@@ -69,22 +71,24 @@ pub(crate) struct Watchdog {
     terms: Terms,
     /// How far this replica is behind the others.
     own_lag: Lag,
-    /// The view for which the timers and the term are running.
+    /// The view for which we are timing the primary, including its term (the time that it may lead
+    /// before it is routinely replaced).
     view: View,
-    /// When this replica asked for the view, or began to vote. Time that something has waited
-    /// before then does not count against the primary.
+    /// When this replica sent its view-change for this view, or began to vote. Time that a request
+    /// or proposal has waited before then does not count against the primary.
     timed_from: Instant,
     /// When a batch was last executed, or the timers were restarted.
     last_progress: Instant,
-    /// Until when the cluster counts as busy, even if nothing waits here. Only busy time uses up a
-    /// primary's term.
+    /// Until when the cluster counts as busy, even if no request waits at this replica. A primary
+    /// is routinely replaced after its term, and only busy time counts towards that term.
     busy_until: Instant,
     /// Until when the primary may be silent because it executes a batch or begins its view.
     excused_until: Instant,
     /// Since when the primary has been expected to propose batches even without requests, for
     /// example to reach the end of the epoch (CP-4).
     empty_batches_owed: Option<Instant>,
-    /// The time up to which `on_tick` has updated the used term and the adaptive timeout.
+    /// The time up to which `on_tick` has updated the primary's time in office and the adaptive
+    /// timeout.
     counted_until: Instant,
     /// Whether this process is about to stop, and so resigns whenever it is the primary.
     is_stopping: bool,
@@ -116,7 +120,8 @@ impl Watchdog {
 
     // Verdicts.
 
-    /// Returns when and why this replica complains about its view, unless something happens before.
+    /// Returns when and why this replica will complain (call for a view change), unless an event
+    /// such as progress changes that first.
     pub(crate) fn complaint_due(
         &self,
         pool: &Pool,
@@ -142,25 +147,27 @@ impl Watchdog {
         [silence, deadline, term].into_iter().flatten().min()
     }
 
-    /// The view of this replica, or the later one that it has complained for.
+    /// The current view of this replica, or the later view that it has called for in a complaint.
     pub(crate) fn wanted_view(&self, replica: &Observation<'_>) -> View {
         self.complaints.wanted_by(replica.id).max(replica.views.current())
     }
 
-    /// The view that this replica wants and has not entered. Its complaint is repeated until then.
+    /// The view that this replica has called for in a complaint, if it has not entered that view
+    /// yet. The caller repeats the complaint for as long as this returns a view.
     pub(crate) fn open_complaint(&self, replica: &Observation<'_>) -> Option<View> {
         let wanted = self.wanted_view(replica);
         (replica.may_vote && wanted > replica.views.last_entered()).then_some(wanted)
     }
 
-    /// Whether this replica votes, and has not complained about its view.
+    /// Whether this replica votes, and has not called for a later view than its current one.
     fn is_content(&self, replica: &Observation<'_>) -> bool {
         replica.may_vote && !self.complaints.has_complained(replica.id, replica.views.current())
     }
 
-    /// Returns when this replica began its oldest wait for the primary in this view. The time is in
-    /// the future if only requests of rate-limited clients wait, which the primary must still hold
-    /// back (SC-4).
+    /// Returns since when this replica has been waiting for the primary in this view, going by the
+    /// oldest thing that is outstanding, such as a request, a proposal or the new-view. The result
+    /// lies in the future if only requests of rate-limited clients wait, because the primary is not
+    /// allowed to propose those yet (SC-4).
     fn oldest_wait(&self, pool: &Pool, replica: &Observation<'_>) -> Option<Instant> {
         if !replica.views.is_active() {
             return Some(self.timed_from);
@@ -180,8 +187,9 @@ impl Watchdog {
     /// not to the primary (VC-3).
     ///
     /// A faulty primary can keep a backup slightly behind for ever, so lag must not excuse the
-    /// primary for good. The wait counts again once this replica has executed everything that the
-    /// others had executed when the deadline passed.
+    /// primary for good. Once we have executed everything that the others had executed when the
+    /// wait reached its deadline, our lag no longer explains the wait, and we blame the primary
+    /// after all.
     fn waiting_since(
         &self,
         pool: &Pool,
@@ -214,11 +222,13 @@ impl Watchdog {
         waiting_since.max(last_sign_of_life).plus(self.timeouts.view_change())
     }
 
-    /// Whether the primary is silent, or nothing was executed for half a deadline while something
-    /// waits. Such a stall suggests that the timeout may be too short for this network (VC-8).
+    /// Whether the primary has stalled: it is silent, or we have waited for it for two view-change
+    /// timeouts without executing any batch. A stall suggests that the timeout may be too short for
+    /// this network (VC-8).
     ///
-    /// A missed deadline alone does not suggest that, because any client can cause one. But no
-    /// client can keep a correct primary from executing anything at all.
+    /// A single request that waits too long is no stall, because any client can cause that by
+    /// overloading the primary, and could then drive up the timeout. But no client can keep a
+    /// correct primary from executing anything at all.
     pub(crate) fn is_stalled(&self, pool: &Pool, peers: &Peers, replica: &Observation<'_>) -> bool {
         let Some(since) = self.waiting_since(pool, peers, replica) else { return false };
         let is_silent =
@@ -236,8 +246,9 @@ impl Watchdog {
     ) -> Option<ViewChangeReason> {
         let views = replica.views;
         let primary = replica.views.primary();
-        // We judge the primary's lag as it was when we asked for this view. Since then, its
-        // statuses may be queued behind a large new-view, and it would only seem to lag.
+        // We judge the primary's lag as it was when we sent our view-change for this view. We learn
+        // of its progress from its status messages, and the later ones may be queued behind a large
+        // new-view, so that it would only seem to lag.
         let lags = || self.timed_from.since(peers.caught_up_at(primary)) > max_lag(replica);
         if views.is_primary() {
             self.is_stopping.then_some(ViewChangeReason::Stopping)
@@ -254,16 +265,18 @@ impl Watchdog {
 
     // Events.
 
-    /// Starts the timers of a view as soon as this replica asks for it, so that the new primary
-    /// gains no time by sending its new-view late.
+    /// Starts the timers of a view as soon as this replica sends its view-change for that view, so
+    /// that the new primary gains no time by sending its new-view late.
     pub(crate) fn on_ask_for_view(&mut self, view: View, peers: &Peers, replica: &Observation<'_>) {
         let committee = replica.epoch.committee();
         let primary = committee.primary(view);
         self.start_clocks_of(view, committee, replica.now);
 
-        // The view of a reachable primary counts towards the length of later terms, even if we
-        // never enter it. A faulty primary can keep its successor behind, so that the successor is
-        // skipped (VC-21), and that lost turn must shorten the faulty primary's own next term.
+        // A primary's term (how long it may lead) follows the mean duration of the recent views. We
+        // include this view in that mean if its primary is reachable, even if we never enter the
+        // view. The reason is that a faulty primary can make its successor lag, so that the
+        // successor is skipped (VC-21). Counting the skipped view as a very short one shortens the
+        // faulty primary's own next term.
         let is_heard = peers.is_heard(primary, replica.now, max_lag(replica));
         if primary == replica.id || (is_heard && !peers.is_disconnected(primary)) {
             self.terms.on_primary_alive();
@@ -277,7 +290,8 @@ impl Watchdog {
         self.restart_timers(now);
     }
 
-    /// Notes a view that this replica has entered, perhaps without having asked for it.
+    /// Notes a view that this replica has entered, perhaps without having sent a view-change for
+    /// it.
     pub(crate) fn on_enter_view(&mut self, view: View, committee: Committee, now: Instant) {
         if view != self.view {
             self.start_clocks_of(view, committee, now);
@@ -285,8 +299,8 @@ impl Watchdog {
         self.terms.on_primary_alive();
     }
 
-    /// Begins the first view of an epoch. If the primary stays the same, its current term
-    /// continues.
+    /// Begins the first view of an epoch. If the primary stays the same, the time that it has
+    /// already led still counts towards its routine replacement.
     pub(crate) fn begin_epoch(
         &mut self,
         epoch: &Arc<ActiveEpoch>,
@@ -304,7 +318,8 @@ impl Watchdog {
         self.restart_timers(now);
     }
 
-    /// Counts the time since the last tick towards the term (VC-20), and adapts the timeout (VC-8).
+    /// Counts the time since the last tick towards the primary's term, after which it is routinely
+    /// replaced (VC-20). Also adapts the view-change timeout (VC-8).
     pub(crate) fn on_tick(&mut self, pool: &Pool, peers: &Peers, replica: &Observation<'_>) {
         let now = replica.now;
         let last_tick = std::mem::replace(&mut self.counted_until, now);
@@ -320,9 +335,9 @@ impl Watchdog {
         let waited = waiting_since.map_or(Span::ZERO, |since| now.since(since));
         self.terms.add_busy_time(after_execution.plus(waited).min(passed));
 
-        // Time without a stall eventually lowers the timeout. We do not count the time after our
-        // own complaint, because a network that takes long to deliver the complaint would otherwise
-        // look healthy.
+        // Time in which the primary does not stall eventually lowers the timeout. Once we have
+        // called for a view change, `is_stalled` is always false, so we must not count that time.
+        // Otherwise a network that takes long to complete the view change would look healthy.
         if self.is_stalled(pool, peers, replica) {
             self.timeouts.on_stall(replica.views.primary());
         } else if self.is_content(replica) {
@@ -337,13 +352,15 @@ impl Watchdog {
         self.counted_until = now;
     }
 
-    /// Notes that a batch was executed, a state fetched, or a full window opened.
+    /// Notes progress: a batch was executed, a state was fetched, or a new stable checkpoint has
+    /// made further sequence numbers available after all were used up.
     pub(crate) fn on_progress(&mut self, now: Instant) {
         self.last_progress = now;
 
-        // Clients send their requests to the primary first, so a backup cannot tell a short idle
-        // gap from a primary that delays requests which only it has. We therefore count the cluster
-        // as busy for a whole deadline after each progress.
+        // Only busy time counts towards the primary's routine replacement. But clients send their
+        // requests to the primary first, so a backup cannot tell a short idle gap from a primary
+        // that delays requests which only it has. We therefore count the cluster as busy for the
+        // duration of `deadline()` after each progress.
         self.busy_until = now.plus(self.timeouts.deadline());
     }
 
@@ -355,10 +372,12 @@ impl Watchdog {
         self.excused_until = self.excused_until.max(until);
     }
 
-    /// Excuses the new primary's silence after we have sent it a large view-change (TR-8). The
-    /// view-changes may fill its link for the time `transfer`, and its new-view for as long again.
-    /// Meanwhile, TCP can stall one of its connections for seconds, and our own check of the
-    /// new-view holds up its later messages, too.
+    /// Excuses the new primary's silence after we have sent it a large view-change (TR-8).
+    /// Receiving the view-changes may saturate the primary's network link for the duration
+    /// `transfer`, and sending its new-view for as long again, so we allow twice that time. Even
+    /// small messages may not reach us meanwhile, because TCP can stall a connection on a saturated
+    /// link for seconds, and because the primary's later messages wait while we verify its
+    /// new-view.
     pub(crate) fn on_large_view_change(&mut self, transfer: Span, now: Instant) {
         let until = now.plus(transfer.times(2).min(self.timeouts.deadline()));
         self.excused_until = self.excused_until.max(until);
@@ -377,7 +396,8 @@ impl Watchdog {
         begins
     }
 
-    /// The length of the primary's term (VC-20).
+    /// The length of the primary's term: how long it may lead before it is routinely replaced
+    /// (VC-20).
     pub(crate) fn term(&self) -> Span {
         self.terms.length(self.timeouts.deadline())
     }
@@ -397,7 +417,9 @@ impl Watchdog {
     }
 }
 
-/// Returns the view that a complaint asks for: the next one whose primary does not decline (VC-22).
+/// Returns the view that we call for when we want to replace the primary. That is the next view
+/// whose primary has not announced that it declines the role. At most `f` replicas are passed over
+/// for that reason (VC-22).
 pub(crate) fn next_view(peers: &Peers, replica: &Observation<'_>) -> View {
     let committee = replica.epoch.committee();
     let declines = |member: &ReplicaId| {
@@ -433,9 +455,10 @@ fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
 
 /// Whether this replica waits for its peers or for a checkpoint, not for the primary (VC-3).
 ///
-/// Only peers that are still in our view count as ahead. Otherwise a faulty primary could send
-/// commit certificates only to a replica that has left the view, and keep all others behind without
-/// being blamed.
+/// While we are behind, we do not blame the primary for delays. Only peers that are still in our
+/// view count as ahead of us. Otherwise a faulty primary could send commit certificates only to a
+/// replica that has left the view. All others would then think that they are behind, and would
+/// never blame the primary.
 pub(crate) fn is_behind(peers: &Peers, replica: &Observation<'_>) -> bool {
     let executed = replica.executed;
     let certified = replica.states.highest_certified();

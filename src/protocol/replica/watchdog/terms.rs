@@ -1,10 +1,11 @@
 //! The **term** of a primary: how long it may lead before it is routinely replaced. Each term is a
 //! little longer than the recent ones have actually lasted (VC-20).
 //!
-//! A hostile client can end the term of each correct primary after one deadline. If terms had a
-//! fixed length, a faulty replica that colludes with that client would then lead for most of the
-//! time. Because each term is matched to the previous ones, whoever shortens the terms of others
-//! shortens its own: after three terms of 4 s, the fourth replica gets 5 s.
+//! By overloading a correct primary, a hostile client can have it replaced after one deadline (the
+//! longest time that a request may wait). If terms had a fixed length, a faulty replica that
+//! colludes with that client would then lead for most of the time. Because each term is matched to
+//! the previous ones, whoever shortens the terms of others shortens its own: after three terms of 4
+//! s, the fourth replica gets 5 s.
 //!
 //! Backups need not agree on these times. A view lasts at least until one correct backup finds that
 //! the term is over, and at most until `f + 1` correct backups do.
@@ -12,14 +13,15 @@
 use quorate_core::types::{Committee, Span};
 use std::collections::VecDeque;
 
-/// A term exceeds the mean of the earlier ones by a quarter, so that terms grow back after an
-/// attack or an overload.
+/// A primary's term (how long it may lead) exceeds the mean of the earlier terms by a quarter, so
+/// that terms grow back after an attack or an overload.
 const GROWTH_DIVISOR: u64 = 4;
 
 pub(super) struct Terms {
     /// The maximum length of a term, from the setting `term`.
     longest: Span,
-    /// The busy times of the last `n - 1` views with a living primary, the latest first.
+    /// For each of the last `n - 1` views whose primary was alive, how long the cluster was busy in
+    /// that view. The latest view comes first, and `n` is the number of replicas.
     earlier: VecDeque<Span>,
     /// The length of the current term, as computed from the mean of `earlier`.
     matched: Span,
@@ -38,14 +40,15 @@ impl Terms {
         }
     }
 
-    /// The length of the current term. It is at least one deadline, because a shorter term might
-    /// not suffice for a single batch.
+    /// How long the current primary may lead. This is at least `deadline`, the longest time that a
+    /// request may wait, because a shorter term might not suffice for a single batch.
     pub(super) fn length(&self, deadline: Span) -> Span {
         self.matched.max(deadline)
     }
 
-    /// How much of the current term is used, up to its length. A view can outlast its term if there
-    /// is no quorum to end it, and that extra time must not lengthen later terms.
+    /// How much of the current primary's term (its allowed time in office) is used, capped at the
+    /// term's length. A view can outlast the term if there is no quorum to end it. Later terms are
+    /// computed from this value, and the cap keeps such an outage from lengthening them.
     pub(super) fn used(&self, deadline: Span) -> Span {
         self.busy.min(self.length(deadline))
     }
@@ -69,7 +72,8 @@ impl Terms {
         self.busy = Span::ZERO;
         self.is_primary_alive = false;
 
-        // The views before this replica's start count as full terms.
+        // If we have seen too few views since this process started, we fill the history with terms
+        // of the maximum length.
         let predecessors = (committee.size() - 1).max(1);
         self.earlier.resize(predecessors, self.longest);
         let total = self.earlier.iter().copied().fold(Span::ZERO, Span::plus);

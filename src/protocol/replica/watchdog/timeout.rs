@@ -4,18 +4,21 @@
 //! delay that a faulty primary can cause is a multiple of the timeout, so faulty replicas must
 //! neither make it grow, nor keep it from shrinking again.
 //!
-//! Each value of the timeout therefore gets a **trial** period of `n` deadlines. The timeout
-//! doubles once `f + 1` different primaries have **stalled** (fallen silent, or made no progress),
-//! because one of them is correct. If the trial ends before that happens, the timeout halves.
+//! Each value of the timeout therefore gets a **trial** period of `n` deadlines, where `n` is the
+//! number of replicas, and a deadline is four timeouts. The timeout doubles once `f + 1` different
+//! primaries have **stalled** (fallen silent, or made no progress), because one of them is correct.
+//! If the trial ends before that happens, the timeout halves.
 
 use crate::ReplicaSettings;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use std::collections::{BTreeSet, VecDeque};
 
-/// Maximum samples kept of the agreement time.
+/// Maximum samples kept of the agreement time, which runs from accepting a proposal to executing
+/// it.
 const MAX_SAMPLES: usize = 32;
 
-/// The deadline, in view-change timeouts (VC-2).
+/// The deadline (how long a request may wait before we call for a new primary), as a multiple of
+/// the view-change timeout (VC-2).
 const DEADLINE_TIMEOUTS: u64 = 4;
 
 /// The latest samples of a latency.
@@ -42,7 +45,8 @@ impl Samples {
 pub(crate) struct Timeouts {
     settings: ReplicaSettings,
     view_change: Span,
-    /// The primaries that have stalled in the current trial.
+    /// The primaries that have fallen silent or made no progress in the current trial, the period
+    /// over which we judge whether the timeout should change.
     stalled: BTreeSet<ReplicaId>,
     /// How long the current trial of the timeout has lasted, not counting stalls.
     calm: Span,
@@ -66,8 +70,8 @@ impl Timeouts {
         self.view_change
     }
 
-    /// How long a request or proposal may wait for the primary before this replica complains
-    /// (VC-2).
+    /// How long a request or proposal may wait for the primary before this replica calls for a view
+    /// change (VC-2).
     pub(crate) fn deadline(&self) -> Span {
         self.view_change.times(DEADLINE_TIMEOUTS)
     }
@@ -76,17 +80,19 @@ impl Timeouts {
         self.stalled.insert(primary);
     }
 
-    /// Doubles the timeout if `f + 1` primaries have stalled. This happens only between views, so
-    /// that no primary can extend its own deadline by stalling.
+    /// Doubles the timeout if `f + 1` primaries have stalled (fallen silent or made no progress).
+    /// One of them is correct, so the timeout is probably too short for this network. Doubling
+    /// happens only between views, so that no primary can extend its own deadline by stalling.
     pub(super) fn on_next_view(&mut self, committee: Committee) {
         if self.stalled.len() >= committee.weak_quorum() {
             self.begin_trial(self.view_change.times(2).min(self.settings.max_view_change_timeout));
         }
     }
 
-    /// Counts time without a stall, and halves the timeout after `n` deadlines of it. While a
-    /// request is stuck, no view lasts longer than a deadline, so each replica has had its turn as
-    /// the primary by then.
+    /// Counts time in which the primary did not stall, and halves the timeout once that time adds
+    /// up to one `deadline()` for each replica. We wait that long because a stuck request ends each
+    /// view within a deadline. So if the timeout were too short, every replica would have been the
+    /// primary by then, and enough of them would have stalled to double it.
     pub(super) fn on_calm(&mut self, time: Span, committee: Committee) {
         self.calm = self.calm.plus(time);
         if self.calm >= self.deadline().times(committee.size() as u64) {
@@ -104,7 +110,7 @@ impl Timeouts {
         self.agreement.add(time);
     }
 
-    /// The median agreement time, or 0 without samples.
+    /// The median time from accepting a proposal to executing it, or 0 without samples.
     pub(crate) fn agreement_time(&self) -> Span {
         self.agreement.median()
     }
@@ -112,8 +118,9 @@ impl Timeouts {
     /// How long this replica waits for other backups to check the client signatures in a batch,
     /// before it checks them itself (OP-2).
     ///
-    /// This is the usual agreement time, which covers the syncs and messages of the others. It has
-    /// a configured minimum, and a maximum of a quarter of the view-change timeout.
+    /// We wait for the median time that agreement on a batch takes, because that includes the other
+    /// backups' disk syncs and message delays. The wait has a configured minimum, and a maximum of
+    /// a quarter of the view-change timeout.
     pub(crate) fn check_timeout(&self) -> Span {
         let max = self.settings.view_change_timeout.halved().halved();
         self.settings.shared_checks_timeout.max(self.agreement_time().min(max))

@@ -14,8 +14,9 @@ use tokio::time::{Instant, sleep_until};
 /// Time without data after which the next replica is asked, too.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// The most waiting time that one query can count against a replica's fair share. Our caller may
-/// stop polling for any length of time, and that delay is not the replica's fault.
+/// We prefer to ask the replica for which we have waited least in total, and one query adds at most
+/// this much to that total. The cap is needed because our caller may stop polling for any length of
+/// time, and that delay is not the replica's fault.
 const MAX_CHARGE: Duration = Duration::from_secs(15);
 
 /// Pause after a small response, which suggests that we have caught up. New batches accumulate
@@ -52,7 +53,7 @@ struct Turn {
     began: Instant,
 }
 
-/// The state of our wait for the next record.
+/// The state of our wait for the next ledger record.
 struct Wait {
     since: Instant,
     checked_at: Instant,
@@ -114,8 +115,9 @@ impl Batches {
     }
 
     /// Takes the next answer from any replica. Before that, it sends a new query, unless one for
-    /// the current position is still pending. If every stale answer triggered a new query, the
-    /// duplicate queries would never end.
+    /// the current position is still pending. Without that exception, each late answer to an old
+    /// query would trigger a duplicate query, whose answer would trigger another, and so on for
+    /// ever.
     async fn fetch(&mut self, sources: &mut Sources, replay: &Replay) -> Result<(), LedgerError> {
         let epoch = replay.verifier().epoch().number();
         let asked =
@@ -155,7 +157,8 @@ impl Batches {
         Ok(())
     }
 
-    /// Ends the turn if this is its answer, or if there was none in time.
+    /// Stops waiting for the replica that we asked last, if `answer` is its answer to that query,
+    /// or if no answer came in time.
     fn end_turn(&mut self, sources: &Sources, answer: Option<&Answer>) {
         let is_over = |turn: &mut Turn| {
             answer.is_none_or(|answer| answer.from == turn.to && answer.query == turn.query)

@@ -188,7 +188,7 @@ impl Ledger {
         }
     }
 
-    /// Makes all batches so far durable. The ledger does that by itself at each checkpoint.
+    /// Syncs all batches so far to disk. The ledger does that by itself at each checkpoint.
     pub fn sync(&mut self) -> Result<(), LedgerError> {
         // Syncing would make a partly downloaded state visible in the directory, which would then
         // not be a valid ledger. So we skip it until the state is complete.

@@ -13,8 +13,9 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// After this time, an unanswered query no longer counts against its replica's limit of open
-/// queries. Replicas drop queries that they cannot answer soon, so the answer may never come.
+/// We limit the number of unanswered queries to each replica. After this time, a query no longer
+/// counts against that limit. Replicas drop queries that they cannot answer soon, so the answer may
+/// never come.
 const OVERDUE: Duration = Duration::from_secs(3);
 
 /// Time after which we stop waiting for a response altogether. Until then, even an overdue response
@@ -31,8 +32,9 @@ const FORGERY_PAUSE: Duration = Duration::from_secs(60);
 /// For how long a replica counts as sending after a part of a large message has arrived.
 const SENDING_FOR: Duration = Duration::from_secs(1);
 
-/// The timeout for a single slow sender, which may be faulty, is extended by at most this many
-/// times the `(f + 1)`-th longest response time, which faulty replicas alone cannot inflate.
+/// If at most `f` replicas are sending slowly, they may be faulty, so we extend their timeouts by
+/// at most this multiple of the `(f + 1)`-th longest response time. Faulty replicas alone cannot
+/// inflate that response time.
 const MAX_SPREAD_FACTOR: u32 = 3;
 
 /// The response of one replica. If the replica did not respond, this holds an empty list of
@@ -45,7 +47,7 @@ pub(super) struct Answer {
 
 #[derive(Default)]
 struct Source {
-    /// When each open query was sent.
+    /// When each unanswered query was sent.
     open: Vec<Instant>,
     paused_until: Option<Instant>,
     /// How long its last response took.
@@ -68,7 +70,7 @@ impl Sources {
         current_epoch(&self.client).committee()
     }
 
-    /// The members that are not paused and have fewer than `max_open` open queries.
+    /// The members that are not paused and have fewer than `max_open` unanswered queries.
     pub(super) fn available(&self, max_open: usize) -> Vec<ReplicaId> {
         let now = Some(Instant::now());
         let is_ready =
@@ -169,7 +171,9 @@ impl Sources {
     pub(super) fn distrust(&mut self, replica: ReplicaId) {
         self.pause(replica, FORGERY_PAUSE);
         *self.client.wrong_answers.lock().entry(replica).or_default() += 1;
-        // If the task has no room for the report, the pause still protects this download.
+        // The report makes the client's background task disconnect the replica. If the task's queue
+        // is full, we can drop the report, because the pause above already keeps this download from
+        // asking the replica.
         let _ = self.client.commands.try_send(Command::ReportForgery(replica));
     }
 

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum open queries to one replica. This many responses still fit into the replica's send queue
-/// for this client.
+/// Maximum unanswered queries to one replica. The limit is low enough for all the responses to fit
+/// into the replica's send queue for this client.
 const MAX_OPEN: usize = 4;
 
 /// If no data arrives for this long, another replica is asked for the same thing.
@@ -189,7 +189,8 @@ struct OpenQuery {
 }
 
 impl Download<'_> {
-    /// Asks for missing parts, until this many queries are open or all replicas are busy.
+    /// Asks for missing parts of the state, until `max_open` queries await an answer or all
+    /// replicas are busy.
     fn ask(&mut self, max_open: usize) {
         self.open.retain(|query| !self.sources.time_left(query.to, query.sent, PATIENCE).is_zero());
         let Some(tree) = self.replay.download() else { return };
@@ -221,8 +222,9 @@ impl Download<'_> {
         self.open.push(OpenQuery { to, path, sent: Instant::now() });
     }
 
-    /// Handles an answer if one arrives soon. The waiting time is charged to the replicas that we
-    /// are waiting for, so that a slow replica is asked less often (TR-5).
+    /// Handles an answer if one arrives soon. The waiting time is added to the totals of the
+    /// replicas that we are waiting for. We prefer replicas with a low total, so a slow replica is
+    /// asked less often (TR-5).
     async fn take_next_answer(&mut self) -> Result<(), LedgerError> {
         let began = Instant::now();
         let members = self.sources.committee();
@@ -285,8 +287,8 @@ impl Download<'_> {
             (self.save)(&record)?;
 
             // If a quorum says that it has deleted the state, those that still send it may all be
-            // faulty. They could keep us here by sending one node at a time, so their parts no
-            // longer count as progress.
+            // faulty. They could keep us here by sending one node of the Merkle tree at a time, so
+            // their parts no longer count as progress.
             if self.gone.len() < self.sources.committee().quorum() {
                 self.progress_at = Instant::now();
             }

@@ -19,9 +19,10 @@ pub(super) struct Waiting {
 /// The calls that have no outcome yet.
 pub(super) struct Calls {
     pub(super) waiting: VecDeque<Waiting>,
-    /// A bundler combines the operations of several callers into one request. Each lane (control or
-    /// data) has its own, because the primary may hold back a rate-limited client's data, and a
-    /// lease renewal in the same request would be delayed with it (SC-4).
+    /// A bundler combines the operations of several callers into one request. Small control
+    /// operations, such as lease renewals, and ordinary data travel in separate queues (lanes).
+    /// Each lane has its own bundler, because the primary may hold back a rate-limited client's
+    /// data, and a lease renewal in the same request would be delayed with it (SC-4).
     pub(super) bundlers: [Bundler; Lane::ALL.len()],
     /// The callers of each request that the session has accepted.
     pub(super) in_progress: BTreeMap<Ticket, Pending>,
@@ -42,7 +43,8 @@ impl Calls {
         }
     }
 
-    /// Whether the task accepts more requests. If not, their callers wait at the channel.
+    /// Whether the task accepts more requests for this lane (the queue of control operations, or of
+    /// data). If not, the task stops reading that lane's channel, so callers have to wait.
     pub(super) fn has_room(&self, lane: Lane) -> bool {
         self.waiting.is_empty() && self.bundlers[lane as usize].has_room()
     }

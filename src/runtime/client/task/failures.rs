@@ -49,7 +49,7 @@ impl ClientTask {
             self.connections.peers.for_each(|peer| peer.outbox().clear());
         }
 
-        // We ask again, because a connection may have opened and taken a message meanwhile.
+        // We check again, because a connection may have opened and taken a message meanwhile.
         !self.connections.was_connected()
     }
 

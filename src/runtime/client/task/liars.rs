@@ -15,15 +15,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Maximum wait for answers that are only compared with the accepted one.
+/// How long we wait for the remaining replicas' answers after a request has completed. We need
+/// these answers only to notice replicas that lie.
 const MAX_LATE_WAIT: Duration = Duration::from_millis(50);
 
 /// What the client knows about the behaviour of the replicas.
 #[derive(Default)]
 pub(crate) struct Conduct {
-    /// The totals since the start, shared with the client.
+    /// Wrong answers per replica since the client was created, shared with its handles.
     pub(crate) wrong_answers: Arc<Mutex<WrongAnswers>>,
-    /// The totals since the start, shared with the client.
+    /// Offences per replica since the client was created, shared with its handles.
     pub(crate) offences: watch::Sender<Offences>,
     pub(super) abuse: AbuseDetector,
     pub(super) oversized: Option<Oversized>,

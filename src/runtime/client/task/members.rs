@@ -21,7 +21,8 @@ pub(crate) struct Membership {
     /// Whether a quorum of the followed epoch's members has ever confirmed that the epoch is
     /// current.
     is_confirmed: bool,
-    /// The last read by which an idle client has asked for the current members.
+    /// The latest read that the client has sent, while idle, only to learn whether the membership
+    /// has changed.
     check: Option<Ticket>,
 }
 
@@ -80,7 +81,8 @@ impl ClientTask {
         }
     }
 
-    /// Starts a read that succeeds only in the current epoch. None if too many reads are open.
+    /// Starts a read that succeeds only in the current epoch. Returns `None` if too many reads are
+    /// in progress.
     pub(super) fn ask_for_epoch(&mut self, now: Instant) -> Option<Ticket> {
         let empty_page = clients::query(ClientId(u32::MAX));
         self.session.ask(now, Query::Each, empty_page).ok()

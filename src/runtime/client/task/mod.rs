@@ -52,7 +52,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Interval at which a client with open requests looks at the state of its connections.
+/// Interval at which a client with requests in progress looks at the state of its connections.
 const CONNECTION_CHECK: Span = Span::milliseconds(50);
 
 /// While a member is disconnected, an idle client asks for the current membership at this interval,

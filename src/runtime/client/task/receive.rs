@@ -61,7 +61,8 @@ impl ClientTask {
         }
     }
 
-    /// Passes a frame to whoever waits for it. Returns the bytes for which its sender is charged.
+    /// Passes a frame to whoever waits for it. Returns how many bytes count towards the sender's
+    /// traffic in flood detection.
     fn take_frame(&mut self, now: Instant, from: ReplicaId, frame: &[u8]) -> Result<u64, Offence> {
         let bytes = frame.len() as u64;
         // This frame is a heartbeat, which the connection has already processed.
@@ -90,9 +91,10 @@ impl ClientTask {
             observer(from, &message);
         }
 
-        // The abuse detector compares the traffic of the replicas. So it must not count what this
-        // client has asked of only some of them: the records of the ledger, and events in full
-        // instead of their digests.
+        // The abuse detector suspects a replica that sends far more than the others, so it must not
+        // see differences that this client has asked for. We request ledger records from single
+        // replicas, so those are not counted. Only some replicas send large watch events in full,
+        // so a digest counts as much as its full event.
         let charged = match message {
             ToClient::Ledger(nonce, response) => {
                 self.ledger_queries.on_response(from, nonce, response);
