@@ -30,7 +30,7 @@ Exit status:
      later version has added, or a cluster file is unusable
 """
 
-# This script shares no code with Quorate. It follows docs/reference/receipt-format.md, and has the same parts:
+# This script shares no code with Quorate. It follows docs/spec/receipt-format.md, and has the same parts:
 #
 #   1. Signatures   Ed25519
 #   2. Format       turns bytes into records, and believes none of them

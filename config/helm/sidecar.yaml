@@ -1,4 +1,4 @@
-# The gateway as a sidecar of an application, which finds etcd at 127.0.0.1:2379. See docs/guides/helm.md.
+# The gateway as a sidecar of an application, which finds etcd at 127.0.0.1:2379. See config/helm/README.md.
 # Replace the images, the ids of the cluster and the client, and the names of the Secret and the ConfigMap, which you create with:
 #
 #   kubectl create secret generic billing-quorate --from-file=client.key=keys/billing.key \

@@ -66,6 +66,6 @@ pub mod internal {
 mod guides {
     #[doc = include_str!("../../docs/reference/store.md")]
     struct Store;
-    #[doc = include_str!("../../docs/guides/service.md")]
+    #[doc = include_str!("../../docs/examples/service.md")]
     struct Service;
 }

@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Runs the commands of the README and of the guides, each page in one shell, and checks their output.
 
-Usage: tests/external/tutorial.py [BINARY]      the guides, in temporary directories; target/debug/quorate by default
-       tests/external/tutorial.py --long BINARY the guide to releases, with its long blocks; tests/external/tuf/run.sh runs this
-       tests/external/tutorial.py --readme      the README, in this checkout; its commands build what they need
+Usage: tests/external/tutorial.py [PAGE...]   these guides, or else all in PAGES, in temporary directories
+       tests/external/tutorial.py --readme    the README, in this checkout; its commands build what they need
+
+The guides use the binary in the variable QUORATE, or else target/debug/quorate.
 
 The pages have these kinds of fenced blocks:
 
@@ -13,13 +14,12 @@ The pages have these kinds of fenced blocks:
   sh first         the README's two commands: the demo, which is ended as with Ctrl-C, and `cargo test`, which .ci/run runs
   python           a program that must succeed; `python file NAME` is saved instead
   rust file NAME   a quotation from that file, and so is `python from NAME`
-  KIND long        a block that needs further programs, and runs only with --long
-  console          commands that are not run
+  console          commands that are not run; `ini`, `toml` and `log` blocks are only shown, too
   text             lines that the previous block must print in this order, among others; `...` matches any text
 
 The operators' guides name a host in each prompt, and tests/external/operators runs them.
 
-Only the ports are changed, to free ones. Both forms need etcdctl. The guides also need curl, jq, openssl, and Rust's target
+Only the ports are changed, to free ones. Both forms need etcdctl. The guides also need curl, etcd, jq, openssl, and Rust's target
 wasm32-unknown-unknown, and tests/external/python/install.sh must have run.
 """
 
@@ -40,17 +40,19 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDES = [
+PAGES = [
     "docs/start/tutorial.md",
     "docs/start/release.md",
-    "docs/start/registry.md",
+    "docs/guides/access.md",
     "docs/guides/audit.md",
-    "docs/guides/log.md",
-    "docs/guides/auction.md",
+    "docs/guides/migrate.md",
     "docs/guides/python.md",
+    "docs/guides/records.md",
+    "docs/guides/testing.md",
+    "docs/examples/log.md",
+    "src/guest/rust/examples/auction/README.md",
+    "src/guest/rust/examples/registry/README.md",
 ]
-LONG_GUIDE = "docs/start/release.md"
-LONG_BLOCK = re.compile(r"^```([^\n]*) long\n(.*?^```\n(?:\n```text\n.*?^```\n)?)", re.MULTILINE | re.DOTALL)
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PORT = re.compile(r"(?:(?<=127\.0\.0\.1:)|(?<=--admin-port )|(?<=http\.server ))\d+")
 # A slow machine may change the primary at any time.
@@ -89,7 +91,7 @@ def parse(page):
             steps.append(Step(line, "sh", f"{command} <<'END'\n{text}END\n"))
         elif kind == "text" and steps and not steps[-1].shown:
             steps[-1].shown = text
-        elif kind != "console":
+        elif kind not in ("console", "ini", "toml", "log"):
             raise TutorialError(f"line {line}: this block is neither commands nor their output")
     if not steps:
         raise TutorialError("the page has no commands")
@@ -152,6 +154,9 @@ class Shell:
 
     def run(self, commands):
         """Returns how many commands failed, whether the last one did, and the output."""
+        if "--command-timeout" in commands:
+            # etcdctl refuses an option that is also in the environment.
+            commands = commands.replace("etcdctl ", "env -u ETCDCTL_COMMAND_TIMEOUT etcdctl ")
         self.bash.stdin.write(
             f"failures=0\n{{\n{commands}last=$?\n}} <{self.input} >{shlex.quote(str(self.output))} 2>&1\n"
             "echo $failures $last\n"
@@ -197,10 +202,8 @@ def read_with_free_ports(name, resources):
     return PORT.sub(lambda port: ports[port[0]], page)
 
 
-def run_guide(name, binary, resources, is_long=False):
-    # Empty lines replace a long block and its output, so errors still name the right line.
-    replacement = r"```\1\n\2" if is_long else lambda block: "\n" * block[0].count("\n")
-    steps = parse(LONG_BLOCK.sub(replacement, read_with_free_ports(name, resources)))
+def run_guide(name, binary, resources):
+    steps = parse(read_with_free_ports(name, resources))
     directory = Path(resources.enter_context(tempfile.TemporaryDirectory()))
     (directory / "home").mkdir()
     (directory / "quorate").symlink_to(binary)
@@ -259,12 +262,10 @@ def main():
         sys.exit("the README and the guides need etcdctl; install the package etcd-client")
     if sys.argv[1:] == ["--readme"]:
         return run_page("README.md", run_readme)
-    binary = Path(sys.argv[-1] if len(sys.argv) > 1 else ROOT / "target/debug/quorate").resolve()
+    binary = Path(os.environ.get("QUORATE", ROOT / "target/debug/quorate")).resolve()
     if not binary.is_file():
         sys.exit(f"{binary} does not exist; run `cargo build`\n\n{__doc__}")
-    if sys.argv[1:-1] == ["--long"]:
-        return run_page(LONG_GUIDE, functools.partial(run_guide, LONG_GUIDE, binary, is_long=True))
-    for name in GUIDES:
+    for name in sys.argv[1:] or PAGES:
         run_page(name, functools.partial(run_guide, name, binary))
 
 

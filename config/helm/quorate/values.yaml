@@ -1,4 +1,4 @@
-# One release runs one party's replica, and its other services if you enable them. docs/guides/helm.md has the steps.
+# One release runs one party's replica, and its other services if you enable them. config/helm/README.md has the steps.
 
 image:
   # Required: the repository to which you have pushed the image.

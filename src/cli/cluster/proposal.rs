@@ -70,11 +70,12 @@ pub enum Command {
         #[arg(long, value_name = "FILE")]
         code: Vec<PathBuf>,
         /// Skip some safety checks: approve the change even if it could cost the cluster its
-        /// quorum, stop replicas of an older release, or set an unsafe number of approvals
+        /// quorum, set an unsafe number of approvals, or switch to a protocol version that some
+        /// replicas or this binary do not know
         #[arg(long)]
         force: bool,
     },
-    /// Withdraw your own proposal, or your approval of another one
+    /// Decline a proposal, take back your approval, or close your own
     ///
     /// A withdrawal is final: you cannot approve the proposal afterwards. If you name a file
     /// instead of an id, the command works offline and adds your withdrawal to the file, which you

@@ -1,6 +1,6 @@
 //! What a proved operation did: whether it was refused, and which keys it changed or read.
 //!
-//! `docs/reference/receipt-format.md` specifies these rules, and `scripts/verify-receipt.py`
+//! `docs/spec/receipt-format.md` specifies these rules, and `scripts/verify-receipt.py`
 //! implements them, too.
 
 use crate::file::ProvedOperation;

@@ -7,7 +7,7 @@
 //! It proves that the operation was executed as this client, under its session and number, at this
 //! place in the order and this agreed time, with this result. It does not prove that nothing
 //! changed later. The result may say that the service refused the operation.
-//! `docs/reference/receipt-format.md` specifies the format.
+//! `docs/spec/receipt-format.md` specifies the format.
 
 use crate::epoch_proofs::{explain, verifier_after};
 use bincode::{Decode, Encode};

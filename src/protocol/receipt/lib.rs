@@ -18,7 +18,7 @@
 //! | `sentence` | puts the answer into one sentence |
 //! | `verdict` | adds what remains unproven, and the details from `describe` |
 //!
-//! `docs/reference/receipt-format.md` specifies these steps, and `scripts/verify-receipt.py`
+//! `docs/spec/receipt-format.md` specifies these steps, and `scripts/verify-receipt.py`
 //! implements them a second time, without sharing any code.
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]

@@ -2,7 +2,7 @@
 """Publishes the keys under a prefix as a repository of The Update Framework (TUF), which three of four parties sign.
 
 Readers then need no Quorate: any TUF client checks that a list of files is complete, signed and not expired.
-docs/start/release.md shows how to run this. It needs the packages `quorate-client`, `tuf` and `cryptography`.
+README.md shows how to run this. It needs the packages `quorate-client`, `tuf` and `cryptography`.
 
 Each party runs one signer, with a key of its own. When a period begins, e.g. each minute, the signer
 

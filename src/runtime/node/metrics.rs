@@ -315,7 +315,7 @@ pub(super) struct Traffic {
 /// Whether a peer has sent anything lately. The connection alone proves little, because the kernel
 /// keeps it open for a process that hangs.
 fn is_heard(status: &NodeStatus, peer: ReplicaId) -> bool {
-    /// Even an idle replica sends its status about twice a second.
+    /// Even an idle replica sends its status every second.
     const MAX_SILENCE_MS: u64 = 10_000;
     let seen = status.peers.iter().find(|seen| seen.id == peer.0);
     seen.and_then(|seen| seen.last_seen_ago_ms).is_some_and(|ago| ago <= MAX_SILENCE_MS)

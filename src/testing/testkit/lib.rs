@@ -32,7 +32,7 @@
 //! | run a service of your own | [`ClusterBuilder::service`] |
 //! | look inside | [`Cluster::status`], [`Cluster::wait_for`], [`Cluster::deviations`] |
 //!
-//! The guide `docs/guides/malicious-replica.md` walks through these features.
+//! The guide `docs/guides/testing.md` walks through these features.
 
 #![warn(missing_docs, unreachable_pub)]
 

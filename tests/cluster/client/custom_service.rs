@@ -119,7 +119,7 @@ async fn application_runs_its_own_service_and_client() -> Result<(), Box<dyn std
 /// Cargo ignores the profiles of a dependency, so only the guide can pass ours on.
 #[test]
 fn guide_builds_the_replica_with_overflow_checks() {
-    let guide = include_str!("../../../docs/guides/service.md");
+    let guide = include_str!("../../../docs/examples/service.md");
     let manifest = guide.split("```").find_map(|block| block.strip_prefix("toml"));
     let manifest: toml::Table = manifest.expect("a manifest").parse().expect("valid TOML");
     assert_eq!(manifest["profile"]["release"]["overflow-checks"].as_bool(), Some(true));

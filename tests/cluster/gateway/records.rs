@@ -207,13 +207,13 @@ fn proposal_above_the_limit_of_results_hides_no_other() {
     assert_has(&listed["too_large"].to_string(), &["admin-0/2", remedy]);
 }
 
-/// Runs the recipe in docs/guides/names.md.
+/// Runs the recipe in docs/examples/names.md.
 #[test]
 #[ignore = "needs jq"]
 fn repeated_registration_of_a_name_keeps_its_first_seal() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let page = include_str!("../../../docs/guides/names.md");
+    let page = include_str!("../../../docs/examples/names.md");
     let recipe =
         page.split("```").find_map(|block| block.strip_prefix("bash\nseal() {")).expect("a recipe");
     let timeout = TEST_TIMEOUT.as_secs();

@@ -1,4 +1,4 @@
-//! The code of `docs/guides/malicious-replica.md`.
+//! The code of `docs/guides/testing.md`, and of the testkit's README.
 
 use quorate_testkit::Cluster;
 

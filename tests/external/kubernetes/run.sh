@@ -11,7 +11,7 @@
 #            All objects must survive unchanged, and the running controllers must continue. Needs Go.
 #
 #        tests/external/kubernetes/run.sh split PROGRAMS
-#            Keeps the events in a second cluster, as docs/guides/growth.md describes, and stops that cluster.
+#            Keeps the events in a second cluster, as docs/examples/kubernetes.md describes, and stops that cluster.
 #            The API server must stay live and ready, and the control plane must go on working.
 #
 # By environment: QUORATE (the program; built if not given), ETCD (another etcd), BASE_PORT (24100).

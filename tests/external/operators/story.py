@@ -234,6 +234,8 @@ class Story:
         expect_no_alert(self.parties["acme"].host)
         self.guide("runbooks.md", {"acme/7": proposal}).follow("Waiting proposal")
         guide.words["acme/7"] = proposal
+        guide.follow("Decline it")
+        expect_no_alert(self.parties["dune"].host)
         guide.follow("Approve it", "Approve offline", "Check the result")
         self.is_approving = False
 
@@ -271,7 +273,7 @@ class Story:
             guide = self.guide("upgrade.md", own_replica, acme=party)
             guide.follow("Before you begin", "Check that the cluster can spare your replica")
             for replica in upgraded:
-                guide.words["UPGRADED"] = str(replica)
+                guide.words["NUMBER"] = str(replica)
                 guide.follow("Check the replicas that were upgraded before yours")
             guide.follow("Install the release", "Verify your replica")
             upgraded.append(party.replica)

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Follows docs/guides/helm.md.
+# Follows config/helm/README.md.
 : "${packages:?run tests/external/packages/run.sh}"
 . tests/external/support.sh
 . tests/external/packages/kubelet.sh

@@ -17,10 +17,10 @@ mkdir "$directory/dev"
 tar --extract --file "$packages"/quorate-dev-*.tar.gz --directory "$directory/dev" --strip-components 1
 prints "nothing was lost" "$directory/dev/bin/quorate" demo --once --dir "$directory/demo"
 
-say "its image serves through published ports, as docs/guides/dev.md says"
+say "its image serves through published ports, as docs/reference/dev.md says"
 load_image quorate-dev
 # shellcheck disable=SC2046
-podman run $(sed -n '/^docker run/,/[^\\]$/{s/^docker run//; s/\\$//; p}' docs/guides/dev.md) >/dev/null
+podman run $(sed -n '/^docker run/,/[^\\]$/{s/^docker run//; s/\\$//; p}' docs/reference/dev.md) >/dev/null
 await "it prints its addresses" 60 prints '"gateway"' podman logs quorate
 etcdctl put greeting hello
 token=$(podman logs quorate | jq --raw-output .token)

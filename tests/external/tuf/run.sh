@@ -17,4 +17,4 @@ npm install --prefix target/tuf-js --silent --no-audit --no-fund --ignore-script
 # The TUF packages do not declare what they export.
 mypy --strict --implicit-reexport src/python/examples
 PYTHONPATH=src/python/examples pytest --quiet -p no:cacheprovider tests/external/tuf "$@"
-tests/external/tutorial.py --long "$QUORATE"
+tests/external/tutorial.py src/python/examples/README.md

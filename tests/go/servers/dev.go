@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// A running `quorate dev`, with the line that it has printed; see docs/guides/dev.md.
+// A running `quorate dev`, with the line that it has printed; see docs/reference/dev.md.
 type dev struct {
 	API, Token, Gateway string
 	Clients             []string

@@ -2,7 +2,7 @@
 //
 // Usage: node count.mjs [MODULE INSTANCE_WORK]...
 //
-// The imports follow docs/reference/programs.md, and share no code with Quorate.
+// The imports follow src/guest/interface.md, and share no code with Quorate.
 
 import { readFileSync } from 'node:fs';
 import { basename } from 'node:path';

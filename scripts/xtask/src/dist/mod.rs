@@ -1,5 +1,5 @@
 //! Builds the files of a release. `tests/external/packages/run.sh` tests them, and
-//! docs/guides/build.md describes them.
+//! docs/contributing/packages.md describes them.
 
 mod binary;
 mod debian;

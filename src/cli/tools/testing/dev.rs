@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// an admin key. Starts the replicas, an etcd gateway and the console, on free ports. Once all have
 /// started, the command prints one line of JSON that describes the cluster, and then runs until it
 /// is stopped. Through an HTTP API, your test can inject and heal faults, ask which replicas were
-/// caught lying, and check whether any replica diverged or crashed: see docs/guides/dev.md.
+/// caught lying, and check whether any replica diverged or crashed: see docs/guides/testing.md.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate dev

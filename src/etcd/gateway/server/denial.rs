@@ -106,9 +106,7 @@ pub(crate) enum Denial {
         "{0:?} does not exist: use etcd's v3 API without WebSockets, as docs/guides/gateway.md describes"
     )]
     NotFound(String),
-    #[error(
-        "{0:?}: send uncompressed messages within the limits in docs/reference/store-limits.md"
-    )]
+    #[error("{0:?}: send uncompressed messages within the limits in docs/reference/limits.md")]
     Call(String),
     #[error("{path:?} is not supported; {advice}")]
     Unsupported { path: String, advice: &'static str },

@@ -1,7 +1,7 @@
 //! An independent count of the work of generated modules.
 //!
 //! Equal counts on all replicas could all be wrong: a loop that is paid for once would never end. So
-//! this counts again, without our meter, and with the prices from `docs/reference/programs.md`. The
+//! this counts again, without our meter, and with the prices from `src/guest/interface.md`. The
 //! meter pays for a run of instructions in advance. Here, each instruction of the original text pays
 //! for itself when it is executed.
 

@@ -1,5 +1,5 @@
 //! The routes that are added to the console: faults, the network, liars, the verdict and the load.
-//! `docs/guides/dev.md` describes them.
+//! `docs/reference/dev.md` describes them.
 
 use super::DemoError;
 use super::cluster::{Action, Cluster, ReplicaReport};

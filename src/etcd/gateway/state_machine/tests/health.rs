@@ -1,5 +1,5 @@
 //! When a gateway has a quorum (TR-4), and what its health checks say
-//! (`docs/guides/gateway-monitoring.md`).
+//! (`docs/reference/gateway.md`).
 
 use super::Choices;
 use super::world::World;

@@ -1,4 +1,4 @@
-//! Sealed-bid auctions with escrow, for the parties' customers. `docs/guides/auction.md` runs one.
+//! Sealed-bid auctions with escrow, for the parties' customers. `README.md` runs one.
 //!
 //! A customer's account is its Ed25519 key. Parties pass its signed commands on, and cannot forge
 //! them. The highest bid wins, and pays what it has bid.

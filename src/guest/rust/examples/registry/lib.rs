@@ -1,4 +1,4 @@
-//! A registry of assets that several organisations share. `docs/start/registry.md` uses it.
+//! A registry of assets that several organisations share. `README.md` uses it.
 //!
 //! | input | effect |
 //! | --- | --- |
