@@ -121,14 +121,16 @@ pub struct BatchOutcome {
     pub answers: Vec<OperationReply>,
     pub items: Vec<ExecutedItem>,
     pub work: Work,
-    /// What was executed, in order. Empty without [`Executor::start_trace`].
+    /// The executed operations and timer expiries, in order. Empty without
+    /// [`Executor::start_trace`].
     pub operations: Vec<ExecutedOperation>,
     /// Whether the batch may have changed the members, voting keys or parameters that are planned
     /// for the next epoch.
     pub planned: bool,
     /// The changes to the cluster that governance commands in this batch have made.
     pub changes: Vec<ChangeRecord>,
-    /// The clients for which the batch has evicted a session, or dropped stored results (CL-15).
+    /// The clients that have lost a session or some stored results in this batch, because they
+    /// exceeded their limits (CL-15).
     pub expired: BTreeSet<ClientId>,
     /// Whether the batch added or changed any registered client.
     pub changed_clients: bool,
@@ -271,8 +273,8 @@ impl Executor {
 
     /// Returns the members, keys and parameters that are planned for the next epoch, unless our
     /// state lags behind and is from an epoch before `epoch`. Such an outdated plan could mislead
-    /// the caller: it may list a replica that never joined, under an id that now belongs to another
-    /// member.
+    /// the caller, because it might list a replica that never joined and whose id now belongs to
+    /// another member.
     pub fn present_plan(&self, epoch: Epoch) -> Option<&NextEpoch> {
         (self.configuration.epoch >= epoch).then_some(&self.agreed.next_epoch)
     }
@@ -323,9 +325,10 @@ impl Executor {
     /// Records the store's revision in a cluster that was restored from a backup, so that the
     /// history of a key can mark the changes from before the restore (HI-5).
     ///
-    /// We do this in the first batch of an epoch whose protocol version has key histories, and not
-    /// in the earlier batch that switches to that version. Old releases, which lack this step, may
-    /// still execute that earlier batch, and their state would then diverge from ours.
+    /// Key histories were added by a later protocol version, and we record the revision in the
+    /// first batch of an epoch that has them. The batch that switches to that version would be too
+    /// early. Old releases, which lack this step, might still execute that batch, and their state
+    /// would then diverge from ours.
     fn note_restore(&mut self) {
         let Agreed { seq, time, .. } = self.agreed;
         let Configuration { start, parameters, .. } = &self.configuration;
@@ -398,8 +401,9 @@ impl Executor {
                 || self.open_time(replica, report.future_time).is_some())
     }
 
-    /// Returns the report that a replica must send if the agreed time (the cluster's clock) is too
-    /// far ahead of its own clock, unless such a report would not count now (TM-6).
+    /// Checks whether the agreed time (the cluster's clock) is too far ahead of the replica's own
+    /// `clock`, and if so returns the report that the replica must send (TM-6). Returns `None` if
+    /// the report would not count, for example because the replica has sent one recently.
     ///
     /// "Too far" means more than twice `time_tolerance`. A smaller lead can occur with correct
     /// clocks, because a backup accepts timestamps up to one tolerance ahead of its clock, and that
@@ -542,10 +546,10 @@ impl Executor {
         self.apply(request, executed);
         self.state.set_prepaid(Span::ZERO);
 
-        // A correct primary does not propose a request while its client must wait for the rate
-        // limit, so we charge only if the client did not have to wait. Otherwise a faulty primary
-        // could run up the client's debt without bound: a request that was refused for lack of
-        // space in its session can be ordered again and again.
+        // We charge only if the client was within its rate limit, because a correct primary does
+        // not propose the request otherwise. Without this condition, a faulty primary could run up
+        // the client's debt without bound. It would order the same request again and again, which
+        // is possible if the request is refused for lack of space in its session.
         if wait_in_lane(debt, Lane::of(&request.operations)) == Span::ZERO {
             let moment = Moment { seq: self.agreed.seq, time: self.agreed.time };
             self.state.raise_debt(&moment, request.client, least_debt);
@@ -558,9 +562,10 @@ impl Executor {
         self.state.debt_if_limited(client, self.agreed.time)
     }
 
-    /// For how long a correct primary will not propose a client's requests from this lane (one of
-    /// the client's two queues), because the client has exceeded its maximum rate (SC-4). The wait
-    /// is measured from the cluster's current agreed time.
+    /// Returns how long a client's requests must wait because the client has exceeded its maximum
+    /// rate. Until then, a correct primary proposes nothing from `lane`, which is one of the
+    /// client's two request queues (SC-4). The wait is measured from the cluster's current agreed
+    /// time.
     pub fn wait_for_debt(&self, client: ClientId, lane: Lane) -> Span {
         // The replica calls this for each waiting client at each batch, so it must be fast. Most
         // clients have a full token bucket (no debt), so we test that first, and skip looking up
@@ -602,8 +607,8 @@ impl Executor {
                     (moment.seq, result.operation, ReplyOutcome::Refused(refusal))
                 }
                 // We don't answer an operation that was executed before. Its stored result is sent
-                // again only when the client asks, so that the client's budget pays for the
-                // response (LI-2).
+                // again only when the client asks, so that the response is charged to the client's
+                // own budget of CPU time (LI-2).
                 ExecutionOutcome::Repeated | ExecutionOutcome::Acknowledged => continue,
             };
             let to = request.process();

@@ -1,4 +1,4 @@
-//! What a decided batch does to the replicated state. **A mistake here makes replicas diverge, or
+//! Executes decided batches on the replicated state. **A mistake here makes replicas diverge, or
 //! lets someone change the cluster without approval.**
 //!
 //! Replicas and the offline verifier of ledgers both run the [`Executor`], and must get the same

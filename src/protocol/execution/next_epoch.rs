@@ -2,9 +2,9 @@
 //! It is part of the replicated state.
 //!
 //! Each member announces its next voting key in advance. An epoch ends when a replica has lost its
-//! disk, when a new one joins, or when administrators change members or parameters. The end is the
-//! first checkpoint that is at least a window above the batch after which all members have
-//! announced their keys.
+//! disk, when a new one joins, or when administrators change members or parameters. The cluster
+//! then waits until the members have announced their keys. The epoch ends at the first checkpoint
+//! that is at least one window of sequence numbers later.
 
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{PublicKey, SigningDomain};
@@ -106,8 +106,8 @@ pub struct NextEpoch {
     /// key, because old messages about the removal would make it believe that it has been removed.
     former_identities: List<PublicKey>,
     parameters: Parameters,
-    /// When the first change that requires the current epoch to end was executed, by the cluster's
-    /// clock.
+    /// The time, by the cluster's clock, at which a change first made it necessary to end the
+    /// current epoch.
     ends_since: Option<Timestamp>,
     /// The last sequence number of the current epoch, once it is known.
     end: Option<Seq>,
@@ -326,9 +326,9 @@ impl NextEpoch {
         current: &Configuration,
     ) -> Result<(), CommandRefusal> {
         self.find(replica)?;
-        // We refuse to remove a replica that is about to join with the next epoch. It may already
-        // have displaced the member that it replaces from the list of next members, so removing it
-        // would shrink the cluster by one replica without anybody noticing.
+        // We refuse to remove a replica that is about to join with the next epoch. If it replaces a
+        // member, that member is already off the list of next members. Removing the new replica too
+        // would shrink the cluster without anybody noticing.
         if self.planned(replica).is_some() && current.member(replica).is_none() {
             return Err(CommandRefusal::Joining(replica));
         }
@@ -469,10 +469,10 @@ impl NextEpoch {
     /// Chooses the last sequence number of the epoch, if a change requires the epoch to end
     /// (EP-16). `at` is the batch that has just been executed.
     ///
-    /// We first wait a while for all members to announce their next keys. We wait because a member
-    /// that announces none cannot erase its current key, so a thief could later use that key to
-    /// sign for the old epoch. Even after the wait, we require announcements from a quorum, because
-    /// otherwise too few members may be running to begin the next epoch.
+    /// We first wait a while for all members to announce their next keys. A member that announces
+    /// no key keeps its current one in the next epoch instead of erasing it, so a thief could later
+    /// use that key to sign for the old epoch. Even after the wait, we require announcements from a
+    /// quorum, because otherwise too few members may be running to begin the next epoch.
     pub(crate) fn update_end(&mut self, at: Seq, time: Timestamp, current: &Configuration) {
         // Replicas stop voting at the epoch's last sequence number, so that number must never
         // change once it is chosen.

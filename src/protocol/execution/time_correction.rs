@@ -10,8 +10,8 @@ use quorate_core::types::{ReplicaId, Span, Timestamp};
 use quorate_core::wire::List;
 use quorate_message::FutureTime;
 
-/// For how long a member's report that the cluster's clock is too far ahead counts towards the
-/// quorum that sets this clock back. Without this limit, clocks that were wrong on different days
+/// The cluster's clock is set back once a quorum of members report that it is too far ahead. Each
+/// report counts only for this long. Without this limit, clocks that were wrong on different days
 /// could add up to a quorum.
 const REPORT_LIFETIME: Span = Span::seconds(60);
 

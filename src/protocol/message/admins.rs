@@ -17,7 +17,7 @@ pub struct Admins {
     pub keys: List<PublicKey>,
     /// The administrators' names, in the same order as `keys`.
     pub names: List<Name>,
-    /// How many of them must approve a change.
+    /// How many administrators must approve a change.
     pub needed: u16,
 }
 
@@ -37,9 +37,9 @@ impl Admins {
         self.names.iter().position(|listed| listed == name)
     }
 
-    /// The owner of a replica or client that the genesis lists under this name: the administrator
-    /// with the same name, or else the sole administrator if there is only one, or else nobody
-    /// (CM-6).
+    /// Returns the owner of the replica or client that has this name in the genesis (CM-6). A sole
+    /// administrator owns everything. If there are several, the owner is the administrator with the
+    /// same name, or nobody if there is no such administrator.
     pub fn owner_of(&self, name: &Name) -> Owner {
         match &self.names[..] {
             [only] => Owner::Party(only.clone()),

@@ -11,9 +11,9 @@ use quorate_core::wire::Blob;
 use quorate_state::{KeyRange, Policy, Rights};
 use std::fmt;
 
-/// How many changes to the cluster may be executed after a proposal was written, before the
-/// proposal becomes stale and can no longer be executed. The replicated state remembers only this
-/// many changes, so it cannot tell whether an older proposal is affected by them.
+/// A proposal becomes stale, and can no longer be executed, once more than this many changes to the
+/// cluster were made after it was written. The replicated state remembers only this many changes,
+/// so it cannot tell whether the changes that it has forgotten affect the proposal.
 pub const MAX_LATER_CHANGES: u64 = 256;
 
 /// A point in the history of a cluster's changes. Each proposal names the point at which it was
@@ -55,8 +55,8 @@ pub enum Subject {
     /// The protection that an existing policy gives to the keys with this prefix. It changes when
     /// the policy is lifted or replaced, but not when the prefix gets its first policy.
     Protection(Blob),
-    /// The fact that some writes need this party's consent. It changes whenever a policy that names
-    /// the party is set.
+    /// This party's role in consent policies, which require named parties to approve each write. It
+    /// counts as changed whenever a policy that names the party is set.
     Consent(Name),
     /// The set of clients that may write the keys that these rights cover. It changes when the
     /// rights are granted to a client.
@@ -124,25 +124,27 @@ impl Change {
                 }
                 _ => false,
             },
-            // The approvers may have granted a right to write only because a policy protected those
-            // keys. Once that policy is lifted or replaced, the grant may be unsafe.
+            // The approvers might have agreed to let a client write these keys only because a
+            // policy protected the keys. Once that policy is lifted or replaced, the grant may be
+            // unsafe.
             Subject::Protection(prefix) => {
                 self.granted_rights().is_some_and(|rights| may_write_under(rights, prefix))
             }
-            // A client has been granted these rights since the policy change was proposed, so the
-            // approvers did not know of this writer. Lifting or replacing the policy would expose
-            // the keys to the new writer. Setting a consent policy (which requires named parties to
-            // approve each write) would shut the new writer out, and only those parties could undo
-            // that.
+            // A client was granted these rights after the policy change was proposed, so the
+            // approvers did not know of this new writer. That matters in two cases:
+            //
+            // - Lifting or replacing a policy would expose the keys to the new writer.
+            // - Setting a consent policy, under which named parties must approve each write, would
+            //   shut the new writer out. Only those parties could undo that.
             Subject::Writers(rights) => {
                 let Change::SetPolicy { prefix, from, to } = self else { return false };
                 let concerns_writers = from.is_some() || matches!(to, Some(Policy::Consent { .. }));
                 concerns_writers && may_write_under(rights, prefix)
             }
             // A consent policy, which requires named parties to approve each write, has been set
-            // and names this party. Removing the party could leave too few parties to approve, so
-            // that proposal must be reconsidered. Other policy changes don't invalidate a removal,
-            // or the party could have one of them executed to escape its removal.
+            // and names this party. Removing the party could leave too few parties to approve, so a
+            // proposal to remove the party becomes stale. Other policy changes don't have this
+            // effect, because the party could otherwise use them to escape its removal.
             Subject::Consent(party) => matches!(self, Change::RemoveAdmin(name) if name == party),
             _ => self.named_subjects().contains(subject),
         }

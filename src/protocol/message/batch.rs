@@ -47,8 +47,9 @@ pub struct RequestKey {
     pub session: SessionId,
     pub first: RequestNumber,
     pub acknowledged: RequestNumber,
-    /// The public key that signed the request. It is part of the identity, because anyone can sign
-    /// a request in a client's name with a key of their own.
+    /// The public key that signed the request. Anyone can sign a request in a client's name with a
+    /// key of their own, so this field is needed to tell such a forgery from the client's real
+    /// request.
     pub key: PublicKey,
     pub lane: Lane,
 }

@@ -20,10 +20,11 @@ pub struct BatchPart {
     items: Range<usize>,
 }
 
-/// What the parts of a batch share.
+/// The batch and the progress of its verification, shared by all parts of the batch.
 struct Whole {
     batch: UnverifiedBatch,
-    /// All parts are checked for this epoch, even if the next one begins between two of them.
+    /// All parts are checked for this epoch, even if the next epoch begins before the last part is
+    /// checked.
     epoch: Arc<ActiveEpoch>,
     /// The number of unchecked items, or why the batch is invalid.
     unchecked: Mutex<Result<usize, Reject>>,

@@ -99,7 +99,7 @@ impl Request {
         self.last().map_or(RangeInclusive::new(1, 0), |last| self.first.0..=last.0)
     }
 
-    /// The digest of one of its operations, as replies and receipts name it (CL-2).
+    /// The digest by which replies and receipts identify one of this request's operations (CL-2).
     pub fn digest_of(&self, operation: &[u8]) -> Digest {
         self.session.digest_of(&self.key, operation)
     }
@@ -110,8 +110,8 @@ impl Request {
         self.operations.abridged().map(digest)
     }
 
-    /// The encoding of the request that its signature and the digest of its batch cover. Large
-    /// operations are represented by their hashes (ID-8).
+    /// Encodes the request for signing, and for computing the digest of its batch. Large operations
+    /// are represented by their hashes (ID-8).
     pub(super) fn abridged(&self) -> impl Encode + '_ {
         let Request { client, key, session, first, acknowledged, operations } = self;
         (client, key, session, first, acknowledged, operations.abridged_encoding())
@@ -144,8 +144,8 @@ pub struct NextKey {
 /// Maximum timers in a report.
 pub const MAX_REPORTED_TIMERS: usize = 256;
 
-/// A replica reports what its own clocks say: that timers in the replicated state have expired
-/// (TM-2), or that the cluster's agreed time is too far in the future (TM-6).
+/// A report that a replica makes from its own clocks. It says that timers in the replicated state
+/// have expired (TM-2), or that the cluster's agreed time is too far in the future (TM-6).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct TimerReport {
     pub replica: ReplicaId,
@@ -161,8 +161,9 @@ pub struct TimerReport {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct FutureTime {
     pub time: Timestamp,
-    /// How often the agreed time had been set back before this report. The count prevents a replay
-    /// of the report after a correction, when the agreed time legitimately reaches `time`.
+    /// How often the agreed time had been set back before this report. A report with an outdated
+    /// count is ignored. Otherwise it could be replayed after the correction, once the agreed time
+    /// has legitimately reached `time`.
     pub corrections: u64,
 }
 
@@ -257,11 +258,12 @@ pub struct ReceiptBody {
     pub names: ClientNames,
     /// The number of the operation.
     pub number: RequestNumber,
-    /// The sequence number of the batch that contained it.
+    /// The sequence number of the batch that contained the operation.
     pub seq: Seq,
     /// The cluster's clock when that batch was executed.
     pub time: Timestamp,
-    /// The digest of the operation, its session and the key of its request (CL-2).
+    /// One digest that covers the operation, its session, and the key that signed its request
+    /// (CL-2).
     pub operation: Digest,
     /// The digest of the result.
     pub result: Digest,

@@ -26,15 +26,16 @@ pub struct Endorsement {
     pub signature: Signature,
 }
 
-/// A pre-prepare and matching prepares of so many backups that, with the primary, they form a
-/// quorum (MS-3).
+/// A pre-prepare and the matching prepares of enough backups to form a quorum together with the
+/// primary (MS-3).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct PreparedCertificate {
     proposal: Signed<PrePrepare>,
     prepares: List<Endorsement>,
 }
 
-/// What all signers of a [`Certificate`] agree on: a signed body without its author.
+/// The statement on which all signers of a [`Certificate`] agree. It consists of all fields of the
+/// signed body except the author.
 pub trait Claim: Copy {
     /// The body that each replica signs.
     type Body: Body + PartialEq;
@@ -59,8 +60,8 @@ pub type CheckpointCertificate = Certificate<CheckpointClaim>;
 /// Matching receipts of a quorum of replicas, which prove the result of an operation.
 pub type ReceiptCertificate = Certificate<ReceiptClaim>;
 
-/// Declares a claim as the fields of a body other than `by`, with a getter for each on its
-/// certificate.
+/// Declares a `Claim` struct for each signed body, with all of the body's fields except its author,
+/// `by`. The claim's `Certificate` gets a getter for each field.
 macro_rules! claims {
     ($($claim:ident for $body:ident { $($field:ident: $type:ident),* })*) => {$(
         #[doc = concat!("A [`", stringify!($body), "`] without its author.")]

@@ -105,7 +105,8 @@ pub struct Overview {
     pub learners: List<Learner>,
     /// The parameters of the next epoch, as planned so far.
     pub next_parameters: Parameters,
-    /// Whether a change waits for the next epoch.
+    /// Whether the current epoch is going to end, because a change is pending that needs a new
+    /// epoch.
     pub is_ending: bool,
     /// The last sequence number of this epoch, once it is known.
     pub end: Option<Seq>,
@@ -183,8 +184,9 @@ pub enum CommandRefusal {
     /// Another replica has already been admitted to replace this one.
     #[error("another replica may already replace replica {0}")]
     Replaced(ReplicaId),
-    /// The replica cannot be removed now, because it is about to join with the next epoch. It may
-    /// already have displaced a member, and removing it would then lose both.
+    /// The replica cannot be removed now, because it is about to join with the next epoch. The
+    /// member that it replaces might already be off the list of next members, so the cluster would
+    /// lose both replicas.
     #[error("replica {0} joins with the next epoch: remove it when that has begun")]
     Joining(ReplicaId),
     /// Too many members would change at once.

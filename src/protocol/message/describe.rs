@@ -48,7 +48,7 @@ pub fn rights(granted: &Rights) -> String {
 }
 
 /// Describes each right and limit of a client. Rights to write come after the read-only rights, so
-/// that a long list of those cannot scroll them out of sight.
+/// that an approver still sees them on the screen at the end of a long list.
 pub fn each_right(granted: &Rights) -> Vec<String> {
     let Rights { keys, max_rate, max_bytes } = granted;
     let (writes, reads): (Vec<&Right>, Vec<&Right>) = keys.iter().partition(|keys| keys.write);

@@ -225,13 +225,14 @@ pub struct StatusMessage {
     pub view_changes: List<ReplicaId>,
     /// Whether the sender asks to be skipped when the role of primary rotates to it (VC-22).
     pub declines: bool,
-    /// Whether so much of the sender's state is not on disk yet that writing the epoch's final
-    /// checkpoint would take long now. If too many members say so, the primary slows down the empty
-    /// batches with which it fills the rest of the epoch (CP-4).
+    /// Whether the sender has so much unsaved state that writing the epoch's final checkpoint would
+    /// take a long time. An ending epoch is filled up with empty batches, and the primary proposes
+    /// them more slowly if too many members set this flag (CP-4).
     pub has_much_to_save: bool,
     /// When the status was sent, by the sender's monotonic clock. A peer echoes this timestamp in a
-    /// `Marker`, a message that it queues behind everything that it has sent so far. The sender can
-    /// then tell which responses were lost (TR-2).
+    /// `Marker` message, which it queues behind everything that it has sent so far. When the marker
+    /// arrives, the sender of the status knows that any response to an earlier request has either
+    /// arrived or been lost (TR-2).
     pub sent: Instant,
     /// For each peer, the `sent` timestamp of the latest `Marker` received from it. A marker is
     /// queued behind all earlier messages, so the peer can conclude that any earlier message that
@@ -256,13 +257,13 @@ pub enum Fetch {
     Stable(Seq),
     /// The pre-prepare for this view and sequence number.
     Proposal(View, Seq),
-    /// The primary asks a backup for these items, which the backup has listed as unproposed in the
-    /// `Offer` message with this timestamp.
+    /// The primary asks a backup for these items. The backup has listed them as still unproposed in
+    /// an `Offer` message, which the timestamp identifies.
     Offered(Instant, List<ItemKey>),
 }
 
-/// A replica's answer to a peer that has just started or restarted, and that asks for the current
-/// view and its own latest votes before it votes again (ST-4).
+/// A replica's answer to a `StartQuery`. A peer sends that query when it starts or restarts, to
+/// learn the current view and its own latest votes before it votes again (ST-4).
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct StartAnswer {
     /// The nonce of the query.
@@ -296,8 +297,8 @@ pub enum ClientMessage {
     Request(Signed<Request>),
     /// A quorum read (RD-2), with a number that the client chooses.
     Read(RequestNumber, Blob),
-    /// Asks for the replica's progress, from which a client process chooses the recent sequence
-    /// number (`born`) that dates its new session (CL-16).
+    /// Asks how far the replica has executed. A client process needs this to open a session,
+    /// because each session's id contains a recent sequence number, called `born` (CL-16).
     Session(Nonce),
     /// Asks for a receipt for the operation with this number (CL-11).
     Receipt(SessionId, RequestNumber),
@@ -354,8 +355,8 @@ pub enum ToClient {
     /// The replica refuses the request in this epoch (CL-12). If the reason is expiry, the refusal
     /// also applies to all earlier operations of the session.
     Refused(Epoch, RequestNumber, Refusal),
-    /// The replica's progress, from which a client process chooses the recent sequence number
-    /// (`born`) that dates its new session (CL-16).
+    /// Tells a client process how far the replica has executed. The process needs this to open a
+    /// session, because each session's id contains a recent sequence number, called `born` (CL-16).
     Session {
         /// The nonce of the query.
         nonce: Nonce,
@@ -363,9 +364,9 @@ pub enum ToClient {
         epoch: Epoch,
         /// The last executed sequence number.
         executed: Seq,
-        /// The client should date its new session with a sequence number above this one. Replicas
-        /// expire a client's sessions by that date when they evict one, so a session with an
-        /// earlier date would risk expiring with the next eviction.
+        /// The client should choose a `born` above this sequence number. When replicas evict one of
+        /// a client's sessions, they stop accepting new sessions with the same or a lower `born`. A
+        /// session with too low a `born` could therefore be refused after the next eviction.
         bound: Seq,
         /// The replica's view, from which the client derives the primary.
         view: View,
@@ -377,9 +378,9 @@ pub enum ToClient {
     /// The replica is a member of this epoch.
     Confirmed(Epoch, Signed<Confirmation>),
     /// Answers the client's `Marker` request with this timestamp. The answer is queued behind all
-    /// earlier replies, so the client knows that any of those that it lacks were lost (TR-2). The
-    /// list holds the first operation number of each request of that session that is waiting at the
-    /// replica.
+    /// earlier replies, so any reply that the client still lacks was lost (TR-2). The list shows
+    /// which of the session's requests are waiting at the replica, each by the number of its first
+    /// operation.
     Marker(Instant, List<RequestNumber>),
     /// The response to the ledger query with this nonce.
     Ledger(Nonce, LedgerResponse),
@@ -418,8 +419,9 @@ pub struct Reply {
     pub client: ClientId,
     /// The number of the operation.
     pub number: RequestNumber,
-    /// The replica's view. It may differ between matching final replies (RP-1). In a tentative
-    /// reply, it is the view of the replica's commits, and must match (TE-3).
+    /// The replica's view. The client ignores it when it compares final replies (RP-1). Tentative
+    /// replies, which are sent before the batch is known to be decided, name the view in which the
+    /// replica sent its commits. They match only if their views are equal (TE-3).
     pub view: View,
     /// The sequence number of the batch that contained the operation.
     pub seq: Seq,

@@ -1,4 +1,4 @@
-//! What the execution of a batch did, as opposed to what the batch contains.
+//! The operations that a batch really executed, which can be fewer than the batch contains.
 
 use super::proposal::ChangeRecord;
 use quorate_core::types::{Seq, Timestamp};

@@ -249,7 +249,8 @@ impl VerifiedGenesis {
         self.cluster
     }
 
-    /// The digest that the cluster id covers besides the replicas' voting keys and names.
+    /// The digest of everything in the genesis except the replicas' voting keys and names. The
+    /// cluster id is a hash of those keys and names and this digest.
     pub fn details(&self) -> Digest {
         self.details
     }

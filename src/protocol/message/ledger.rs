@@ -14,9 +14,9 @@ use quorate_state::tree::{Part, Path, Tree, TreeDownload};
 pub enum LedgerRecord {
     /// The next epoch begins. Later certificates are signed for it.
     Epoch(EpochProof),
-    /// Announces the state at this checkpoint, which follows in `Part` records. `None` announces
-    /// the state with which the epoch began. In epoch 0, that is the state from which the cluster
-    /// was restored (RS-6).
+    /// Announces the state at this checkpoint, which follows in `Part` records. Without a
+    /// certificate, the record announces the state with which the epoch began. For epoch 0, that is
+    /// the backup from which the cluster was restored (RS-6).
     State(Option<CheckpointCertificate>),
     /// A part of the announced state's Merkle tree. Each part comes after its parent.
     Part(Path, Part),
@@ -67,8 +67,8 @@ const FILE_PART_BYTES: usize = 1 << 20;
 
 /// The records that follow [`LedgerRecord::State`] for this state.
 pub fn state_records(tree: &Tree) -> impl Iterator<Item = LedgerRecord> {
-    // We simulate a download of the tree, because the download keeps track of which subtrees the
-    // parts so far have left out.
+    // A part has a limited size, so it can leave out subtrees that later parts must supply.
+    // `TreeDownload` already tracks the missing subtrees, so we simulate a download of the tree.
     let mut download = TreeDownload::new(tree.digest(), Tree::new());
     std::iter::from_fn(move || {
         let (path, _) = download.wanted(1).pop()?;

@@ -1,8 +1,9 @@
 //! Computes the batches that a new view must start with (VC-9).
 //!
-//! The new primary runs this to build its new-view, and each backup runs it again to check that. It
-//! is the step that keeps decided batches: one of the view-changes is from a correct replica that
-//! committed the batch, and so contains its prepared certificate, or a checkpoint above it.
+//! The new primary runs this to build its new-view, and each backup runs it again to check that
+//! message. This step preserves every decided batch, because at least one of the view-changes comes
+//! from a correct replica that committed the batch. That view-change contains the batch's prepared
+//! certificate, or a checkpoint above it.
 //!
 //! For example, with a stable checkpoint at 4:
 //!

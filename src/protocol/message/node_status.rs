@@ -93,9 +93,10 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub since_start: Option<SinceStart>,
-    /// The replica's state at the checkpoint that no quorum has certified yet. If the replica has
-    /// changed its release since, this may differ from the state that it signed. Absent if the
-    /// replica has no such state, or does not report it.
+    /// The replica's state at the checkpoint that no quorum has certified yet. It might differ from
+    /// the state that the replica signed for that checkpoint, if the replica has switched to
+    /// another release of Quorate since then. Absent if the replica has no such state, or does not
+    /// report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub uncertified_state: Option<StateStatus>,
@@ -109,7 +110,8 @@ pub struct NodeStatus {
     pub disk: DiskStatus,
     /// Current view-change timeout.
     pub view_change_timeout_ms: u64,
-    /// Whether that timeout is above the setting, because several primaries have stalled.
+    /// Whether the view-change timeout has grown beyond its configured value, because several
+    /// primaries have stalled.
     #[serde(default)]
     pub has_timeout_grown: bool,
     /// The length of a primary's term: for how long a view may process requests (idle time does not
@@ -132,7 +134,8 @@ pub struct NodeStatus {
     /// The last view change that this replica asked for.
     #[doc(hidden)]
     pub last_view_change: Option<ViewChangeStatus>,
-    /// Evidence against replicas that no operator has dismissed, also of earlier epochs.
+    /// Evidence against faulty replicas, from this and earlier epochs. Evidence that an operator
+    /// has dismissed is left out.
     pub evidence: Vec<EvidenceSummary>,
     /// The other replicas, as seen by this one.
     #[doc(hidden)]
@@ -142,8 +145,8 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[doc(hidden)]
     pub floods: Vec<FloodStatus>,
-    /// The parties whose requests have waited long at this backup in the last ten minutes, and
-    /// under which primary. Absent if there are none.
+    /// The long waits of client requests that this backup has seen in the last ten minutes, by
+    /// primary and by the party that owns the client. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[doc(hidden)]
     pub waits: Vec<WaitStatus>,
@@ -154,7 +157,8 @@ pub struct NodeStatus {
     /// Number of items in memory, by kind.
     #[doc(hidden)]
     pub memory: MemoryStatus,
-    /// Numbers about the service's data, by name, and the number of waiting `watches`.
+    /// Statistics about the service's data, by name. The entry `watches` counts the waiting
+    /// watches.
     #[serde(default)]
     pub service: BTreeMap<String, u64>,
     /// Information about the clients. Absent if the status is read from the admin address, because
@@ -163,7 +167,8 @@ pub struct NodeStatus {
     #[doc(hidden)]
     pub clients: Option<ClientsStatus>,
     /// The names of the connected clients that would be refused after a switch of the protocol
-    /// version. Absent at the admin address.
+    /// version. Absent if the status is read from the admin address, which requires no
+    /// authentication.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[doc(hidden)]
     pub outdated_clients: BTreeSet<String>,
@@ -248,7 +253,8 @@ macro_rules! display_as_in_json {
 }
 display_as_in_json!(Role, ReportedParticipation, RunState, DiskProblem);
 
-/// The clients, as a replica reports them to one of them.
+/// Information about the cluster's clients, which a replica gives to a client that asks for its
+/// status.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClientsStatus {
     /// Name of the client that asks.
@@ -257,7 +263,8 @@ pub struct ClientsStatus {
     pub count: usize,
 }
 
-/// A change of members or parameters that waits for the next epoch, or for a replica that may join.
+/// A pending change of the members or parameters. It is pending while the cluster waits for the
+/// next epoch to begin, or for an admitted replica to join.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeStatus {
     /// Replicas that were admitted but have not joined yet.
@@ -271,7 +278,7 @@ pub struct ChangeStatus {
     pub end: Option<u64>,
 }
 
-/// What has happened to a replica's state since its process started.
+/// The state transfers and divergence that a replica has had since its process started.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SinceStart {
     /// The latest checkpoint whose state the replica has fetched from its peers instead of
@@ -309,8 +316,8 @@ pub struct StateStatus {
 pub struct SplitStatus {
     /// The last checkpoint on which a quorum has agreed.
     pub certified: u64,
-    /// The replicas that have already signed the last checkpoint in the window of sequence numbers
-    /// on which they may vote. They have no checkpoint left at which to sign another group's state.
+    /// The replicas that have already signed the last checkpoint in their voting window. A replica
+    /// signs each checkpoint only once, so these replicas can no longer change sides in the split.
     pub signed_last: Vec<u16>,
     /// Whether the replicas disagree at every checkpoint in that window. No checkpoint can then
     /// become stable, so the window can never advance.
@@ -373,9 +380,9 @@ pub struct PeerStatus {
     pub reason: Option<String>,
     /// Time since its last message, in milliseconds. Null if none has arrived.
     pub last_seen_ago_ms: Option<u64>,
-    /// How far the peer lags, in milliseconds. The peer's latest status names how far it has
-    /// executed. The lag is the time from when this replica passed that point until the status
-    /// arrived.
+    /// How far the peer lags, in milliseconds. The peer's latest status names the last sequence
+    /// number that it has executed. The lag runs from when this replica executed beyond that number
+    /// until the status arrived.
     pub behind_ms: Option<u64>,
     /// The throughput of the link to the peer, in kbit/s. Null unless the link is saturated,
     /// meaning that this replica has lately spent most of its time waiting to send on it.
@@ -522,8 +529,9 @@ impl NodeStatus {
         highest_credible(reported, max_faulty).unwrap_or(0).saturating_sub(self.executed)
     }
 
-    /// Why the node does not serve clients, the most basic cause first; empty if it does. It needs
-    /// connections to a quorum of replicas, itself included.
+    /// Returns the reasons why the node cannot serve clients, the most basic one first, or nothing
+    /// if the node is ready. Among other things, a ready node must be connected to a quorum of
+    /// replicas, counting itself.
     #[doc(hidden)]
     pub fn not_ready_reasons(&self, quorum: usize) -> Vec<NotReady> {
         let connected = 1 + self.peers.iter().filter(|peer| peer.connected).count();
@@ -582,8 +590,8 @@ pub enum NotReady {
 const LARGEST_WRITE_BYTES: u64 = 4 << 20;
 
 /// Whether the data is so close to its limit that large writes are refused. All health checks use
-/// this function. A small limit may never have room for the largest write, so the data counts as
-/// full only within the last 5% of the limit.
+/// this function. The data counts as full once the largest write no longer fits. With a small limit
+/// that could always be the case, so the data must also be within 5% of the limit.
 pub fn is_data_full(bytes: u64, limit: u64) -> bool {
     limit.saturating_sub(bytes) <= LARGEST_WRITE_BYTES.min(limit / 20)
 }

@@ -10,7 +10,7 @@ use quorate_state::clients::MAX_KEYS;
 use quorate_state::{ClientKeys, ClientRecord, Owner};
 use std::collections::BTreeSet;
 
-/// The state that a restored cluster continues.
+/// Identifies the backup from which a cluster was restored.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Origin {
     /// The earlier cluster.

@@ -1,8 +1,9 @@
-//! How a new-view travels from protocol version 4 on: with each signature once (TR-6).
+//! Compresses new-views, from protocol version 4 on, by sending each signature only once (TR-6).
 //!
 //! A new-view has `Q` view-changes, each with a certificate of `Q` signatures for every batch since
 //! the last checkpoint. With 16 replicas, that is 121 signatures for a batch, but only 16 different
-//! ones. So we list these, and mark which view-change has which. For one batch and four replicas:
+//! ones. So we list the distinct signatures, and mark which of them each view-change contains. For
+//! one batch and four replicas:
 //!
 //! | signature of | replica 0 | replica 1 | replica 2 | replica 3 |
 //! | --- | --- | --- | --- | --- |
@@ -45,8 +46,8 @@ struct Table {
 }
 
 impl PackedNewView {
-    /// Returns none if the receiver would rebuild something else. That happens only to invalid
-    /// new-views, such as those that a byzantine replica sends in a test.
+    /// Packs a new-view. Returns `None` if unpacking would not reproduce the original. That happens
+    /// only to invalid new-views, such as those that a byzantine replica sends in a test.
     pub(crate) fn of(new_view: &Signed<NewView>) -> Option<PackedNewView> {
         let mut outline = new_view.clone();
         let view_changes = &mut outline.body.view_changes.0;
@@ -66,9 +67,9 @@ impl PackedNewView {
         packed.unpack(usize::MAX).is_ok_and(|rebuilt| rebuilt == *new_view).then_some(packed)
     }
 
-    /// The most bytes that a packed new-view of this size may unpack to. A valid one stays below
-    /// that, because unpacking copies each signature at most once into each view-change, and a
-    /// new-view has exactly a quorum of view-changes.
+    /// The most bytes that a packed new-view of this size is allowed to unpack to. A valid new-view
+    /// stays within this limit, because unpacking copies each signature at most once into each
+    /// view-change, and a new-view has exactly a quorum of view-changes.
     pub(crate) fn max_unpacked_bytes(packed_bytes: usize, epoch: &ActiveEpoch) -> usize {
         let committee = epoch.committee();
         let largest = epoch.parameters.max_new_view_bytes(committee);
@@ -117,9 +118,8 @@ impl Table {
         Table { proposal, signatures, rows: bits.into() }
     }
 
-    /// Splits the bitmap into exactly `count` rows, none of which may be empty. The sender must
-    /// thus transmit a bit for each cell that we examine, so a small message cannot cause much
-    /// work.
+    /// Splits the bitmap into exactly `count` rows of at least one byte each. The sender must thus
+    /// transmit a bit for each cell that we examine, so a small message cannot cause much work.
     fn rows(&self, count: usize) -> Result<impl Iterator<Item = &[u8]>, Reject> {
         let row_bytes = self.signatures.len().div_ceil(8);
         if row_bytes == 0 || count.checked_mul(row_bytes) != Some(self.rows.len()) {

@@ -74,8 +74,8 @@ pub enum Change {
     Remove(ReplicaRef),
     /// Changes the address of a member.
     Move(ReplicaRef, Blob),
-    /// Changes the parameters. `from` must equal those that are currently planned for the next
-    /// epoch.
+    /// Changes the parameters. `from` must equal the parameters that are currently planned for the
+    /// next epoch.
     SetParameters {
         from: Parameters,
         to: Parameters,
@@ -203,9 +203,12 @@ impl ChangeProposal {
         if self.is_owners_decision() { 1 } else { self.admins.needed }
     }
 
-    /// Whether these approvers suffice to execute the proposal. Their number is not all that
-    /// matters: changing a consent policy needs the consent that this policy itself demands (PO-1),
-    /// and a party must approve any change that reassigns keys to it (PO-6).
+    /// Whether these approvers suffice to execute the proposal. Besides the required number of
+    /// approvals, two changes need particular approvers:
+    ///
+    /// - Changing a consent policy needs as many of the policy's named parties as a write under
+    ///   that policy does (PO-1).
+    /// - Reassigning keys to a party needs that party's approval (PO-6).
     pub fn has_enough(&self, approvers: &[Name]) -> bool {
         let has_consent = |change: &Change| match change {
             Change::SetPolicy { from: Some(policy), .. } => policy.is_met_by(approvers),

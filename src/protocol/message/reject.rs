@@ -37,7 +37,7 @@ pub enum Reject {
     ContradictsClusterFile,
 
     // Found by the replica, with its state.
-    /// The sender is not the author, and the message must come directly.
+    /// The message was forwarded, but this kind of message is accepted only from its author.
     NotFromAuthor,
     /// The message names this replica as its author.
     FromSelf,

@@ -1,4 +1,5 @@
-//! What a client knows about a replica's message before it decodes it (LI-7).
+//! Size limits and header checks that a client applies to a replica's message before decoding it
+//! (LI-7).
 
 use crate::stream::{MAX_CREDIT, StreamId};
 use crate::verify::MAX_EPOCH_PROOFS;
@@ -14,8 +15,8 @@ pub const LEDGER_BATCHES_BYTES: usize = 1 << 20;
 /// Bytes reserved for the small fields of a response, such as certificates.
 const SLACK_BYTES: u64 = 128 << 10;
 
-/// An upper bound for what each member adds to an epoch proof: its name, keys, address and
-/// signature.
+/// An upper bound for the bytes that each member adds to an epoch proof with its name, keys,
+/// address and signature.
 const EPOCH_PROOF_BYTES_PER_MEMBER: u64 = 1 << 10;
 
 /// The maximum number of bytes that later protocol versions may append to the configuration in an

@@ -7,8 +7,8 @@ use quorate_core::types::{Digest, Epoch, RequestNumber, Span};
 use quorate_core::wire::{Blob, List};
 use quorate_state::stream::{Position, Topic};
 
-/// The maximum flow-control credit of a stream of watch events: how many bytes a client can allow a
-/// replica to send beyond those that it has already received.
+/// The maximum flow-control credit of a stream of watch events. The credit is the number of bytes
+/// that the replica is allowed to send beyond those that the client has already received.
 pub const MAX_CREDIT: u64 = 1 << 20;
 
 /// A replica forgets a stream of watch events if the client has sent no flow-control message
@@ -65,7 +65,7 @@ pub struct Page {
     pub from: Position,
     /// The next events, each with its revision.
     pub events: List<(u64, StreamedEvent)>,
-    /// The revision up to which the stream is complete with this page.
+    /// This page and the earlier ones contain all of the watch's events up to this revision.
     pub through: u64,
     /// Whether the replica cannot continue the stream, for example because it no longer has the
     /// history or because the client may not read the keys.

@@ -11,9 +11,9 @@
 use quorate_core::types::{Committee, ReplicaId, Span};
 use std::collections::BTreeMap;
 
-/// A download prefers the source for which it has waited least in total. It may also ask the
-/// sources whose total is higher by at most the timeout divided by this number, so that several
-/// sources can work in parallel.
+/// A download prefers the source for which it has waited least in total. So that several sources
+/// can work in parallel, it also asks those whose total exceeds the lowest one by at most
+/// `timeout / TOLERANCE_DIVISOR`.
 const TOLERANCE_DIVISOR: u64 = 4;
 
 /// How long a replica or client has waited for each source.
@@ -35,9 +35,9 @@ impl TimeShares {
 
     /// Charges a period of waiting, in equal parts, to the sources that we were waiting for.
     pub fn charge(&mut self, awaited: &[ReplicaId], time: Span, members: Committee) {
-        // A source that we have not asked for an hour must not then get every turn for an hour.
-        // That would happen because we ask the source with the lowest total first, so we raise each
-        // total to at least `usual` minus one timeout.
+        // We ask the source with the lowest total waiting time first. A source that we have not
+        // asked for an hour would therefore get every turn for the next hour. To prevent that, we
+        // first raise its total to that of a typical source (`usual`), minus one timeout.
         let least = self.usual.minus(self.timeout);
         for source in awaited {
             let spent = self.spent.entry(*source).or_default();
@@ -64,8 +64,8 @@ impl TimeShares {
     /// typical source (`usual`). The caller should then not wait for it.
     ///
     /// Preferring the source with the lowest total is not enough, because a source that is the only
-    /// candidate is always asked. A faulty source can arrange that by claiming to have a batch just
-    /// before the others do.
+    /// candidate is always asked. A faulty source can make itself the only candidate by claiming to
+    /// have a batch just before the others do.
     pub fn is_used_up(&self, source: ReplicaId) -> bool {
         self.spent(source) > self.usual.plus(self.timeout)
     }

@@ -1,4 +1,4 @@
-//! What replicas and clients assume about their connections (TR).
+//! Message priorities, detection of lost messages, and the minimum speed of connections (TR).
 
 use crate::batch::ItemKey;
 use crate::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, ToClient, version};
@@ -56,8 +56,8 @@ pub struct Marker {
     /// The `sent` timestamp of the recipient's status message that this marker answers. Any fetch
     /// that the recipient sent before that status has been answered by now, or is lost.
     pub status: Instant,
-    /// Any proposal of the sender up to this sequence number was sent before the marker, or will
-    /// never be sent.
+    /// The sender has finished sending its proposals up to this sequence number. If the recipient
+    /// still lacks one of them, that proposal was lost or never sent.
     pub proposed: Seq,
     /// Whether the sender has sent the primary an `Offer`, a list of requests that still need to be
     /// proposed. If so, the primary replies with its status at once, so that the sender soon learns
@@ -71,8 +71,9 @@ pub struct Marker {
 pub struct Offer {
     /// When the offer was sent, by the backup's monotonic clock.
     pub sent: Instant,
-    /// The key of each item, and whether its first operation is still waiting for execution at the
-    /// backup.
+    /// The key of each item, with a flag that says whether its first operation can still be
+    /// executed according to the backup's state. If the primary's state says that it cannot, the
+    /// backup is merely behind, and the primary does not fetch the item.
     pub items: List<(ItemKey, bool)>,
 }
 

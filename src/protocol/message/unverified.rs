@@ -98,8 +98,9 @@ impl<S: Scheme> Verifier<S> {
                 .collect();
         }
 
-        // A joint check does not tell which signature is bad. Checking each sender, and not each
-        // message, bounds the work that one bad signature can cause.
+        // A joint check does not tell which signature is bad. We therefore repeat the joint check
+        // for each sender's messages. Checking every message alone would let one bad signature
+        // cause much more work.
         let mut by_sender: BTreeMap<K, Vec<Check>> = BTreeMap::new();
         let mut rest = checks.into_iter();
         for ((from, _), count) in messages.iter().zip(counts) {

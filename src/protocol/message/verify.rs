@@ -96,8 +96,9 @@ impl<S: Scheme> Verifier<S> {
 
     /// Handles a list of epoch proofs that starts in an epoch that we have already left, by
     /// verifying only the proofs that lead beyond our current epoch (EP-8). If we dropped such
-    /// lists, a faulty peer could slow down our catching up: it could advance us by a single epoch
-    /// just before the complete lists of correct peers arrive, and so make us drop those.
+    /// lists, a faulty peer could slow down our catching up. It would advance us by a single epoch
+    /// just before the complete lists of correct peers arrive, and we would then drop those lists
+    /// as outdated.
     ///
     /// If no proof is new, the message is rejected here. Otherwise the replica would answer with
     /// its own proofs, and two replicas could send their proofs back and forth for ever.
@@ -259,8 +260,9 @@ impl<S: Scheme> Verifier<S> {
         let certificate = self.certificate(epoch_proof.certificate.clone())?;
         let record = epoch_proof.proved_record().ok_or(Reject::BadEpochProof)?;
         let next = self.epoch.followed_by(&record).ok_or(Reject::BadEpochProof)?;
-        // Every later checkpoint of the new epoch contains the same configuration record, so we
-        // require the certificate of the checkpoint at which that epoch begins.
+        // The certificate must be for the checkpoint at which the new epoch begins. The Merkle
+        // proof alone does not show that, because every later checkpoint of the new epoch contains
+        // the same configuration.
         ensure(next.start() == certificate.seq(), Reject::BadEpochProof)?;
 
         // The members of an old epoch may have kept their voting keys, and could sign a different
@@ -429,8 +431,9 @@ pub trait Rules {
     /// Checks the body, and collects the signatures in it.
     fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict;
 
-    /// Checks the additional rules for a body in a certificate. A single correct replica may break
-    /// them, for example if its state has diverged, but a quorum must not.
+    /// Checks the rules that apply only when a quorum has signed the body. A single vote is not
+    /// rejected for breaking them, because even a correct replica can do so, for example if its
+    /// state has diverged.
     fn quorum_rules(&self, _: &ActiveEpoch) -> Verdict {
         Ok(())
     }
@@ -503,9 +506,9 @@ impl<'a> SignatureChecks<'a> {
         ensure(self.context.committee.primary(view) == by, Reject::WrongRole)
     }
 
-    /// Rejects a sequence number beyond the proven end of this epoch. Removed replicas may have
-    /// kept their voting keys, and could otherwise extend the history of an epoch that has ended
-    /// (EP-9).
+    /// Rejects a sequence number beyond the end of this epoch, if our cluster file proves where the
+    /// epoch ended. Removed replicas may have kept their voting keys, and could otherwise extend
+    /// the history of an epoch that has ended (EP-9).
     fn require_in_epoch(&self, seq: Seq) -> Verdict {
         let end = self.context.epoch.proven_end();
         ensure(end.is_none_or(|end| seq <= end), Reject::ContradictsClusterFile)
@@ -709,7 +712,8 @@ impl NewView {
             self.view_changes.windows(2).all(|pair| pair[0].body.by < pair[1].body.by);
         ensure(is_quorum && are_distinct, Reject::BadNewView)?;
 
-        // A view-change for an earlier view would lack what its author has committed since.
+        // A view-change for an earlier view would lack the certificates of any batches that its
+        // author has committed since signing it.
         let are_current = self.view_changes.iter().all(|change| change.body.view == self.view);
         ensure(are_current, Reject::BadNewView)?;
 

@@ -1,4 +1,5 @@
-//! The kinds of votes: the bodies of which a correct replica never signs two conflicting ones.
+//! The kinds of votes. A vote is a signed message that a correct replica never contradicts by
+//! signing a conflicting one.
 //!
 //! The table at the end of this file declares each kind once. Its order is part of the encodings of
 //! [`SignedVote`] and [`Evidence`].

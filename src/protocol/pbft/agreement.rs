@@ -13,7 +13,7 @@ use quorate_message::{Evidence, Reject, Verified};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// What stays the same throughout an epoch.
+/// The settings of an agreement, which stay the same throughout an epoch.
 #[derive(Clone)]
 pub struct AgreementOptions {
     /// This replica.
@@ -23,7 +23,8 @@ pub struct AgreementOptions {
     /// Identifies the epoch in each signature, so that a vote cannot be replayed in another epoch
     /// (MS-1).
     pub domain: SigningDomain,
-    /// This replica's voting key. Without one, it only learns what the others decide.
+    /// This replica's voting key. Without a key, the replica does not vote, and only learns what
+    /// the others decide.
     pub signer: Option<Arc<dyn Signer>>,
     /// The checkpoint with which the epoch begins.
     pub start: Seq,
@@ -115,7 +116,7 @@ impl Agreement {
         &self.views
     }
 
-    /// What is prepared and decided above the stable checkpoint.
+    /// The prepared and commit certificates above the stable checkpoint.
     pub fn certificates(&self) -> &Certificates {
         &self.certificates
     }

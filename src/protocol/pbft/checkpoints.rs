@@ -41,8 +41,9 @@ impl Checkpoints {
         self.end = end;
     }
 
-    /// Whether this replica still needs a checkpoint certificate for this sequence number. It does
-    /// above the stable checkpoint, and for the epoch's first checkpoint until that is certified.
+    /// Whether this replica still needs a checkpoint certificate for this sequence number. It needs
+    /// certificates for all checkpoints above the stable one. It also needs one for the epoch's
+    /// first checkpoint, which is stable before it has a certificate.
     pub(crate) fn is_open(&self, seq: Seq) -> bool {
         seq > self.stable || (seq == self.stable && self.certificate.is_none())
     }
@@ -139,11 +140,11 @@ impl Agreement {
     /// Moves the window to a later checkpoint, and forgets everything up to it (CP-2).
     ///
     /// The caller must be able to reproduce the certified state from its disk, because we delete
-    /// the certificates that led to it. `end` is the last sequence number of the epoch, if that
-    /// state or a later one fixes it. We vote on no number beyond `end`.
+    /// the certificates that led to it. `end` is the last sequence number of the epoch, if the
+    /// caller already knows it from that state or a later one. We vote on no number beyond `end`.
     ///
-    /// The call has no effect for an old checkpoint. It also has none for the epoch's last
-    /// checkpoint, at which the caller begins a new agreement instead.
+    /// The call ignores a checkpoint that is not above the stable one. It also ignores the epoch's
+    /// last checkpoint, at which the caller begins a new agreement instead.
     pub fn make_stable(&mut self, certificate: Verified<CheckpointCertificate>, end: Option<Seq>) {
         if certificate.seq() <= self.stable() || Some(certificate.seq()) == end {
             return;
@@ -153,8 +154,8 @@ impl Agreement {
         self.checkpoints.set_end(end);
         self.forget_stable_numbers();
 
-        // The new-view may carry over batches whose sequence numbers were above our window, so that
-        // we could not accept them until now.
+        // The new-view might carry over batches whose sequence numbers were above our old window.
+        // Now that the window has moved, we can accept them.
         self.accept_chosen();
     }
 

@@ -56,26 +56,25 @@
 //!    **new-view**, together with the view-changes ([`send_new_view`]).
 //! 3. Each backup's [`Verifier`] repeats that computation, so the primary cannot cheat. Then all
 //!    replicas vote again on the chosen batches that any of them needs (`enter_view`), and
-//!    the normal case continues
-//!    above them.
+//!    the normal case continues above them.
 //!
 //! Why no decided batch is lost: suppose that batch `B` was decided for number 7 in view 0. Then a
 //! quorum sent commits for it, say replicas 0, 1 and 2. Any quorum of view-changes, say from 1, 2
-//! and 3, includes a correct one of them. That replica committed before it left view 0, so its
-//! view-change has the certificate for `B`. No other batch has a certificate for number 7 in view
-//! 0, so view 1 chooses `B`, and only `B` can be prepared there. The same step then repeats for
-//! each later view: every certificate from view 0 on is for `B`, and each quorum shows one of them.
-//! An older certificate for another batch loses, because the highest view wins.
+//! and 3, includes a correct replica that sent such a commit. That replica committed before it left
+//! view 0, so its view-change has the certificate for `B`. No other batch has a certificate for
+//! number 7 in view 0, so view 1 chooses `B`, and only `B` can be prepared there. The same step
+//! then repeats for each later view: every certificate from view 0 on is for `B`, and each quorum
+//! shows one of them. An older certificate for another batch loses, because the highest view wins.
 //!
 //! # Checkpoints
 //!
 //! Certificates cannot be kept forever. At regular numbers, each replica signs the digest of its
 //! state ([`vote_for_checkpoint`]), once that is **durable**: the replica could compute it again
-//! from its disk. A quorum of matching signatures proves that `f + 1` correct replicas can. The
-//! checkpoint is then **certified**. At a replica where it is also durable, it is **stable**, and
-//! the replica forgets all older certificates ([`make_stable`]). In its view-changes, the
-//! checkpoint's certificate stands in for them, and a new view chooses nothing at or below it. A
-//! replica that is further behind fetches the state.
+//! from its disk. A quorum of matching signatures proves that the state is durable at `f + 1`
+//! correct replicas. The checkpoint is then **certified**. It becomes **stable** at a replica once
+//! the state is durable there too, and that replica then forgets all older certificates
+//! ([`make_stable`]). In its view-changes, the checkpoint's certificate stands in for them, and a
+//! new view chooses nothing at or below it. A replica that is further behind fetches the state.
 //!
 //! Replicas accept proposals only within the **window**, a fixed count of numbers above their stable
 //! checkpoint. That bounds their memory and the size of a view-change, whatever a faulty primary
@@ -109,10 +108,11 @@
 //!    only if it has the digest of a checkpoint certificate.
 //! 6. Call [`vote_for_checkpoint`] and [`make_stable`] only for a state that is durable here, at
 //!    numbers that all members use for checkpoints.
-//! 7. If the epoch ends, let a decided batch fix its last checkpoint, at least a window ahead of
-//!    that batch. Tell it to each call of [`make_stable`] and [`begin_voting`]. Only the state has
-//!    that number, so a replica begins to vote only once it has its stable state. Then nobody votes
-//!    beyond the end, and the next epoch is a new `Agreement` that begins there.
+//! 7. To end the epoch, let a decided batch fix the epoch's last checkpoint, at least a window
+//!    ahead of that batch. Pass this last number to each call of [`make_stable`] and
+//!    [`begin_voting`]. The number is stored only in the replicated state, so a replica must have
+//!    its stable state before it begins to vote. Then nobody votes beyond the end, and the next
+//!    epoch is a new `Agreement` that begins there.
 //!
 //! **For progress,** where a mistake cannot fork the cluster:
 //!

@@ -13,14 +13,15 @@ use quorate_message::{
 };
 use std::collections::BTreeSet;
 
-/// What the caller must do with a pre-prepare that was not rejected.
+/// Tells the caller whether it must validate the batch of a pre-prepare that was not rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Admission {
     /// No proposal is accepted for this sequence number yet. Check the batch, and if it is valid,
     /// pass the pre-prepare to [`Agreement::accept`].
     NeedsCheck,
-    /// The same proposal is accepted already. Its batch needs no check, but may still be missing.
+    /// The same proposal is accepted already, so its batch needs no check. The caller might not
+    /// have received that batch yet, however.
     Accepted,
 }
 
@@ -230,8 +231,8 @@ impl Agreement {
             return;
         }
 
-        // We commit only if we hold the batch, because it is logged with the certificate. That may
-        // be the only copy of a decided batch that survives a power failure.
+        // We commit only if we hold the batch, because it is logged with the certificate. Our log
+        // might hold the only copy of a decided batch that survives a power failure.
         if !self.has_batch(digest) {
             return;
         }

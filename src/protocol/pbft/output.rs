@@ -1,4 +1,4 @@
-//! What an agreement asks of its caller, and what it reports.
+//! The outputs of an agreement: records to log, messages to send, and events.
 
 use crate::views::EnteredView;
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
@@ -68,10 +68,10 @@ pub enum Message {
     NewView(Verified<Signed<NewView>>),
 }
 
-/// The votes that may be sent before they are on disk, if the replica has logged a reservation that
-/// makes it abstain from their sequence numbers after a crash. Abstaining is not enough for a
-/// commit, because the replica must still show the commit's prepared certificate in later view
-/// changes.
+/// The votes that are allowed to leave before they are on disk. The replica must first have logged
+/// a reservation, which makes it abstain from their sequence numbers after a crash. Commits are
+/// excluded, because a replica that has sent a commit must still have the prepared certificate
+/// after a crash, to show it in later view changes.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "each variant is described with its body")]
 pub enum ReservableVote {

@@ -72,8 +72,8 @@ impl Agreement {
             }
             Record::Prepared(certificate) => self.restore_prepared(certificate),
             // We may have sent this vote already, so we keep it even if our copy of the state has
-            // been damaged since. Otherwise the last intact copy, at another replica, might never
-            // get enough votes for its certificate (ST-12).
+            // been damaged since. Another replica might hold the last intact copy of that state,
+            // and need our vote to complete the checkpoint's certificate (ST-12).
             Record::Checkpoint(vote) => {
                 self.vote_guard.remember_logged(&vote.body);
                 self.checkpoints.add_own_vote(vote);
@@ -138,8 +138,8 @@ impl Agreement {
     /// Once these records are synced, they replace the older part of the log. After a crash, the
     /// caller must pass them to `restart` first, followed by the votes and prepared certificates
     /// above the stable checkpoint. It must pass no other older record. In particular, an old
-    /// `Record::Reserved` would override the current one, which says where we may have cast votes
-    /// that are missing from the log.
+    /// `Record::Reserved` would override the current reservation, and we would no longer know for
+    /// which sequence numbers the log might lack our votes.
     pub fn log_head(&self) -> Vec<Record> {
         assert!(self.is_drained(), "the head must not be ahead of the log");
         let mut head = Vec::from_iter(self.stable_certificate().cloned().map(Record::Stable));
@@ -148,7 +148,8 @@ impl Agreement {
         // lacked that vote, we would conclude that the log was rolled back, and halt (ST-5).
         head.extend(self.checkpoints.vote_for_start().cloned().map(Record::Checkpoint));
 
-        // Without these two, we would restart in view 0, and could vote in views that we have left.
+        // Without our latest new-view and view-change, we would restart in view 0, and could vote
+        // in views that we have left.
         head.extend(self.views.entered().map(|entered| Record::NewView(Verified::clone(entered))));
         head.extend(self.views.own_view_change().cloned().map(Record::ViewChange));
 
@@ -158,9 +159,9 @@ impl Agreement {
 
     /// The prepared certificate of the highest sequence number that may still be decided (RD-4).
     ///
-    /// A new-view carries over every batch that may have been decided in an earlier view. So we
-    /// ignore a certificate from an earlier view whose sequence number is above all that the latest
-    /// new-view covers.
+    /// A new-view carries over every batch that may have been decided in an earlier view. So if a
+    /// certificate is from an earlier view, and its sequence number is above all those in the
+    /// latest new-view, its batch was not decided and we ignore it.
     pub fn highest_open_prepared(&self) -> Option<&Verified<PreparedCertificate>> {
         self.certificates
             .all_prepared()

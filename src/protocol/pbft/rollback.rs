@@ -34,8 +34,8 @@ impl Agreement {
         self.mode == Mode::Halted
     }
 
-    /// Whether a vote proves that this replica's disk has lost data: it signed the vote, and a
-    /// sound log would still have it, but this one does not.
+    /// Whether a vote proves that this replica's disk has lost data. It does if the replica signed
+    /// the vote and the log lacks it, although an intact log would still have it.
     ///
     /// A false alarm would let any peer stop a correct replica, by showing it an old vote. So this
     /// check must match exactly what the log keeps:
@@ -60,13 +60,14 @@ impl Agreement {
             VoteKind::NewView => vote.view >= self.view(),
             // Pre-prepares and prepares may be sent before they are synced, so even an intact log
             // may lack the latest ones after a crash. That is no reason to halt, because we abstain
-            // from the sequence numbers where it is possible.
+            // from all sequence numbers for which such a vote might be missing.
             VoteKind::PrePrepare | VoteKind::Prepare if may_be_unlogged => false,
             // The log drops the votes up to the stable checkpoint.
             VoteKind::PrePrepare | VoteKind::Prepare | VoteKind::Commit => vote.seq > self.stable(),
             // The log keeps a checkpoint vote until that checkpoint is both stable and certified.
-            // So we also check our vote for a new epoch's first checkpoint, which is stable from
-            // the beginning. It may be our only vote in the epoch so far.
+            // An epoch's first checkpoint is stable from the beginning, but not certified, so we
+            // check our vote for it too. That might be the only vote that we have cast in the epoch
+            // so far.
             VoteKind::Checkpoint => self.checkpoints.is_open(vote.seq),
         };
         must_be_logged && self.vote_guard.signed_digest(vote) != Some(shown.digest)
@@ -86,8 +87,8 @@ impl ShownVote {
     }
 }
 
-/// Returns all votes in a peer's answer to the query that we send before we begin to vote,
-/// including the votes inside its certificates.
+/// Returns all votes that a peer has shown us in answer to our startup query, including the votes
+/// inside the answer's certificates.
 fn shown_votes(answer: &VerifiedStartAnswer, committee: Committee) -> Vec<ShownVote> {
     let mut votes = Vec::new();
     if let Some(certificate) = &answer.stable {

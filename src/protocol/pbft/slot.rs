@@ -54,8 +54,9 @@ impl Slot {
         PreparedCertificate::new(committee, proposal, matching)
     }
 
-    /// The commit certificate, if a quorum of commits match. They may be for another batch than the
-    /// one that a faulty primary has shown this replica.
+    /// The commit certificate, if a quorum of commits match. The commits need not match the
+    /// proposal in this slot, because a faulty primary might have sent us a different batch than it
+    /// sent the others.
     pub(crate) fn committed(
         &self,
         committee: Committee,

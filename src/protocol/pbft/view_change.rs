@@ -23,7 +23,8 @@ impl Agreement {
         self.views.leave_for(view);
 
         // We report every certificate above our stable checkpoint, even for batches that we have
-        // executed. We may be the only correct replica in the new primary's quorum that has it.
+        // executed. Of the view-changes that the new primary picks, ours might be the only one with
+        // that certificate.
         let prepared = self.certificates.all_prepared();
         let body = ViewChange {
             view,
@@ -218,8 +219,9 @@ impl Agreement {
         self.settled = self.certificates.decided_through();
     }
 
-    /// Casts the skipped votes that a peer needs, because it has decided only up to this sequence
-    /// number.
+    /// Handles the news that a peer has decided batches only up to `decided_through`. If we have
+    /// skipped voting again on later batches in this view, we cast those votes now, because the
+    /// peer needs them.
     pub fn on_peer_progress(&mut self, decided_through: Seq) {
         if decided_through < self.settled {
             self.settled = decided_through;

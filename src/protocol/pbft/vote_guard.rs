@@ -24,8 +24,9 @@ pub(crate) struct VoteGuard {
     /// The highest view asked for or entered. No pre-prepare, prepare or commit of a lower view is
     /// signed (VC-4).
     min_view: View,
-    /// The range in which a crash may have removed votes from the log. It is set once a restart has
-    /// replayed the log, and stays `None` in an epoch that began without a restart.
+    /// The range of sequence numbers for which a crash might have erased our votes from the log. It
+    /// is set once a restart has replayed the log, and stays `None` in an epoch that began without
+    /// a restart.
     unlogged: Option<UnloggedVotes>,
 }
 
@@ -119,9 +120,10 @@ impl VoteGuard {
 
     /// Remembers a vote from the log.
     pub(crate) fn remember_logged(&mut self, body: &impl Vote) {
-        // After the replay, `unlogged` is set to the range in which a crash may have erased votes,
-        // and where we must therefore abstain. But `allows` lets us repeat any remembered vote,
-        // even in that range, so adding a vote afterwards would bypass the ban.
+        // Once the log is replayed, `unlogged` holds the sequence numbers from which we must
+        // abstain, because a crash might have erased our votes on them. But `allows` lets us repeat
+        // any remembered vote, even on those numbers, so remembering a vote after the replay would
+        // bypass the ban.
         assert!(self.unlogged.is_none(), "only the replay of the log adds votes");
         self.remember(body);
     }

@@ -75,18 +75,18 @@ impl VoteReservation {
     /// Handles the report that a reservation is on disk, so that votes up to `up_to` may now be
     /// sent before their own records are synced.
     ///
-    /// A delayed report may be from the previous epoch, and still match `view`, because each epoch
-    /// counts its views from 0. That is harmless: its `up_to` is at most the last sequence number
-    /// of that epoch, and we now vote only on higher ones.
+    /// A delayed report might be from the previous epoch, and still match `view`, because each
+    /// epoch counts its views from 0. That is harmless, because `up_to` is then at most the
+    /// previous epoch's last sequence number, and we now vote only on higher numbers.
     fn on_durable(&mut self, view: View, up_to: Seq) {
         if self.view == view {
             self.durable = up_to.max(self.durable);
         }
     }
 
-    /// The reservation record that a compacted log must keep, so that a restart still knows where
-    /// we may have cast votes that are missing from the log. None if the reservation is for another
-    /// view, or ends at or below the stable checkpoint.
+    /// The reservation record that a compacted log must keep. After a restart, this record tells us
+    /// for which sequence numbers the log might lack votes that we have sent. None if the
+    /// reservation is for another view, or ends at or below the stable checkpoint.
     pub(crate) fn repeated(&self, view: View, stable: Seq) -> Option<Record> {
         let is_needed = self.view == view && self.recorded > stable;
         is_needed.then_some(Record::Reserved(view, self.recorded))

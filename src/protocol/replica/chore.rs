@@ -22,9 +22,10 @@ impl Chore {
         Chore(Box::new(move || Some(work())))
     }
 
-    /// Computes the digests of a state. They are cached in the tree's nodes, which the replica's
-    /// own copy shares, so the result need not carry a digest. That is also safer: the replica may
-    /// have replaced the state meanwhile, and could take the digest for that of the new state.
+    /// Computes the digests of a state. The digests are cached in the tree's nodes, which the
+    /// replica's own copy shares, so the result need not include a digest. Leaving it out is also
+    /// safer: if the replica has replaced the state meanwhile, it could mistake the old state's
+    /// digest for that of the new state.
     pub(crate) fn hash(seq: Seq, tree: Tree) -> Chore {
         Chore::with_result(move || {
             tree.digest();

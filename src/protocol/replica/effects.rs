@@ -71,15 +71,15 @@ pub enum Input {
     /// A background task ([`Chore`]) has hashed the state at this checkpoint, so its digest is
     /// cheap to get now.
     Hashed(Seq),
-    /// A background task ([`Chore`]) has measured the old state at this checkpoint, which we keep
-    /// because somebody is downloading it. Holds the bytes of memory that this state does not share
-    /// with later states (SY-3).
+    /// A background task ([`Chore`]) has measured how much memory an old state takes up. We keep
+    /// that state only because somebody is downloading it. The fields are the state's checkpoint,
+    /// and the bytes that it does not share with later states (SY-3).
     Measured(Seq, u64),
     /// A background task ([`Chore`]) has speculatively executed an undecided batch on a copy of the
     /// state (TE-1).
     Shadowed(Box<ShadowOutcome>),
-    /// A vote reservation is on disk: a log record that says in advance that this replica may vote
-    /// in this view up to this sequence number. Such prepares and pre-prepares may now be sent
+    /// A vote reservation is on disk. This log record announces that the replica might vote in this
+    /// view up to this sequence number. Prepares and pre-prepares in that range can now be sent
     /// without waiting for a sync of the log (OP-3).
     Reserved(View, Seq),
     /// The connection from a peer has closed (VC-21).
@@ -112,9 +112,9 @@ pub enum Record {
     /// The prepared certificate for which this replica sent a commit, with its batch. The batch is
     /// absent if it is the null batch, which a new-view uses to fill a gap.
     Prepared(PreparedCertificate, Option<Batch>),
-    /// This replica executed a batch. A restart replays these records to rebuild the state. Only a
-    /// later checkpoint vote promises that this is possible, so the batch's replies need not wait
-    /// until the record is on disk (ST-7).
+    /// This replica executed a batch. A restart replays these records to rebuild the state. The
+    /// replies to clients need not wait until this record is on disk, because the replica promises
+    /// to be able to rebuild the state only later, when it signs a checkpoint (ST-7).
     Decided(CommitCertificate, Option<Batch>),
     /// This replica sent a checkpoint.
     Checkpoint(Signed<Checkpoint>),
@@ -182,9 +182,9 @@ impl Record {
     }
 
     /// Whether the sync of this record can be put off for as long as no output waits for it.
-    /// Pre-prepares and prepares qualify because they may be sent unsynced if the log has reserved
-    /// their sequence numbers in advance (OP-3). Without such a reservation, the vote's message is
-    /// an output that waits, and so forces the sync.
+    /// Pre-prepares and prepares qualify, because they can be sent before they are on disk if an
+    /// earlier log record has reserved their sequence numbers (OP-3). Without such a reservation,
+    /// the message with the vote waits for the disk like any other output, which forces the sync.
     fn can_sync_later(&self) -> bool {
         matches!(self, Record::PrePrepare(..) | Record::Prepare(_) | Record::Decided(..))
     }
@@ -192,9 +192,9 @@ impl Record {
 
 /// A state to write to disk in the background, in the given order.
 ///
-/// [`Input::Saved`] reports that it is there. The same write must delete saved states with higher
-/// numbers: they descend from a state that was found to be wrong, and a restart would continue from
-/// them.
+/// [`Input::Saved`] reports that the state is on disk. The same write must delete any saved states
+/// with higher sequence numbers. Those were computed from a state that turned out to be wrong, and
+/// a restart would otherwise continue from them.
 #[derive(Clone)]
 pub struct Save {
     /// The last executed sequence number.
@@ -202,13 +202,14 @@ pub struct Save {
     pub digest: Digest,
     /// The state. It shares its nodes with the replica's own copy.
     pub tree: Tree,
-    /// Whether this state came from a state transfer, or replaces one that did. A quorum has
-    /// certified it, and the replica has dropped its other unsaved states, so the host need not
-    /// write the states that are still queued (SY-4).
+    /// Whether this state came from a state transfer, or is saved in place of a transferred state.
+    /// A quorum has certified this state, and the replica has dropped its other unsaved states, so
+    /// the host can skip the earlier saves that are still queued (SY-4).
     pub is_fetched: bool,
     /// Whether the log has the checkpoint certificate of this state. If so, the write that saves it
-    /// also deletes the earlier states (CP-8). Deleting them in a separate write would delay the
-    /// save of an epoch's last state, for which clients wait.
+    /// also deletes the earlier states (CP-8). A separate write for the deletion could delay the
+    /// next save. That matters at the end of an epoch, when clients have to wait until its last
+    /// state is saved.
     pub is_stable: bool,
 }
 
@@ -219,18 +220,21 @@ pub struct Save {
 /// clients download past batches (LG-2).
 #[derive(Clone, Debug)]
 pub struct Compaction {
-    /// The stable checkpoint. Votes up to it are obsolete, and so are all records without a
-    /// sequence number.
+    /// The stable checkpoint. Votes up to it are obsolete. So are the older records without a
+    /// sequence number, because `head` has copies of those that are still needed.
     pub below: Seq,
-    /// The number of a saved state that has a checkpoint certificate. Decided batches up to it are
-    /// obsolete, and so are earlier states. After a restart, this number may be lower than in an
-    /// earlier compaction, in which case the higher number remains valid.
+    /// The sequence number of a saved state that has a checkpoint certificate. Decided batches up
+    /// to that number are obsolete, and so are earlier states.
+    ///
+    /// After a restart, the replica might report a lower number here than in an earlier compaction.
+    /// The earlier, higher number then still applies.
     pub saved: Seq,
     /// Whether this compaction begins a new epoch. If so, the storage must not return any older
     /// record at a restart, whatever its sequence number.
     pub begins_epoch: bool,
-    /// The first records of the new log: copies of the records that are still needed although they
-    /// have no sequence number above `below`, such as the current epoch and view.
+    /// The first records of the new log. They are copies of older records that a restart still
+    /// needs, such as those of the current epoch and view. The originals become obsolete, because
+    /// they have no sequence number above `below`.
     pub head: Vec<Record>,
 }
 
@@ -239,8 +243,8 @@ pub struct Compaction {
 pub enum Notice {
     /// A message was rejected for this reason.
     Rejected(Option<ReplicaId>, Reject),
-    /// A client's query cost this much more work than a plain read while this input was handled.
-    /// The excess is charged to the client's CPU budget (LI-2).
+    /// Answering a client's query took this much more CPU time than a simple read. The excess is
+    /// charged to the client's CPU budget (LI-2).
     Worked(ClientId, Span),
     /// A batch was decided in this view.
     Decided(Seq, Digest, View),
@@ -249,11 +253,11 @@ pub enum Notice {
     Skipped(Seq, ItemKey),
     /// A batch was executed.
     Executed(Seq, Digest),
-    /// A batch set the replicated clock, which follows the timestamps of batches, back by this much
-    /// (TM-6).
+    /// A batch has set the replicated clock back by this much. The replicated clock is the time
+    /// that the replicas agree on, and follows the timestamps of batches (TM-6).
     TimeSetBack(Span),
-    /// An administrative command made a change, in a batch that this replica has executed, or has
-    /// skipped by a state transfer (GV-7).
+    /// An administrative command made a change. This replica has either executed the command, or
+    /// found the change in a state that it has fetched (GV-7).
     Changed(Box<quorate_message::ChangeRecord>),
     /// A state transfer skipped this many administrative changes that cannot be reported, because
     /// the state keeps a record of only the most recent ones.
@@ -304,8 +308,8 @@ pub enum Notice {
     TransferOvertaken(Seq),
     /// This replica may vote from now on.
     MayVote,
-    /// The disk lost synced data: a peer showed a signature of this replica that its log must
-    /// have and does not. The replica stops (ST-5).
+    /// The disk has lost data that was synced: for example, a peer showed us one of our own signed
+    /// votes, which should be in our log but is missing. The replica stops (ST-5).
     RolledBack,
     /// This replica began an epoch, which follows this checkpoint.
     BeganEpoch(Epoch, Seq),
@@ -407,10 +411,12 @@ impl Unsynced {
         self.outputs
     }
 
-    /// Releases the outputs without a sync if none is needed, which means that the effects contain
-    /// only notices and messages that need not wait, such as votes whose sequence numbers the log
-    /// has reserved in advance (OP-3). The caller must already have released the outputs of all
-    /// earlier effects.
+    /// Releases the outputs without a sync of the log, or returns `None` if a sync is needed. The
+    /// caller must already have released the outputs of all earlier effects.
+    ///
+    /// No sync is needed if the effects contain only notices, and messages that need not wait for
+    /// the disk. An example is a prepare whose sequence number an earlier log record has reserved
+    /// (OP-3).
     pub fn try_release(&mut self) -> Option<Outputs> {
         (!self.needs_sync).then(|| std::mem::take(&mut self.outputs))
     }
@@ -452,9 +458,9 @@ impl Effects {
         self.epoch = epoch;
     }
 
-    /// Drops the records of an epoch that has ended. They may include the certificate of a state
-    /// that is about to be saved. Without its certificate in the log, that state must not cause the
-    /// earlier states to be deleted (CP-8).
+    /// Drops the records of an epoch that has ended. One of these records might be the certificate
+    /// of a state that is about to be saved. A save is allowed to delete the earlier states only if
+    /// its certificate is in the log, so we clear `is_stable` (CP-8).
     fn drop_records(&mut self) {
         self.parts.records.clear();
         for save in &mut self.outputs().saves {
@@ -476,17 +482,19 @@ impl Effects {
         self.epoch = later.epoch;
         self.parts.epoch_proofs.extend(later.parts.epoch_proofs);
         match later.parts.compaction {
-            // The later head was made after all earlier records, and so covers them.
+            // The later compaction's head (its copies of the records that are still needed) was
+            // made after all of our records were added, so nothing needs to be added to it.
             Some(compaction) => {
-                // These records would end up in the log of an epoch to which they do not belong.
+                // The records collected so far belong to the old epoch, and must not end up in the
+                // log of the new one.
                 if compaction.begins_epoch {
                     self.drop_records();
                 }
                 self.parts.records.extend(later.parts.records);
                 self.compact(compaction);
             }
-            // If we already have a compaction, its head was made before these records. So `record`
-            // must add those without a sequence number to that head.
+            // If we already have a compaction, its head lacks these later records. The method
+            // `record` therefore copies those without a sequence number into the head.
             None => later.parts.records.into_iter().for_each(|record| self.record(record)),
         }
         self.parts.immediate.extend(later.parts.immediate);
@@ -582,9 +590,10 @@ impl Effects {
         self.parts.records.push(record);
     }
 
-    /// Sends a message once all records so far are on disk. Fetches, forwarded client requests, and
-    /// the query that a restarted replica sends before it votes leave immediately, because they
-    /// contain no vote or claim of this replica that a crash could make it forget.
+    /// Sends a message once all records so far are on disk. Three kinds of message leave
+    /// immediately instead: fetches, forwarded client requests, and the query that a restarted
+    /// replica sends before it votes. They need not wait, because they contain no vote or claim
+    /// that a crash could make this replica forget.
     pub(super) fn send(&mut self, to: To, message: PeerMessage) {
         let epoch = self.epoch;
         let queue = match message {

@@ -1,4 +1,4 @@
-//! Passes each input to the components that it concerns. What follows from it is left to
+//! Passes each input to the components that it concerns. Any follow-up steps are left to
 //! [`Replica::settle`].
 
 use crate::observation::observe;
@@ -91,9 +91,9 @@ impl Replica {
             // epoch with other members. Epoch proofs are signed by a quorum, so their sender does
             // not matter.
             VerifiedPeerMessage::Status(_) | VerifiedPeerMessage::EpochProofs(_) => true,
-            // A former member may fetch our stable checkpoint's certificate, because the
-            // certificate shows that the new members have the state, so that the former member can
-            // shut down.
+            // A former member is allowed to fetch the certificate of our stable checkpoint. That
+            // certificate shows that the new members have the state, so the former member can shut
+            // down.
             VerifiedPeerMessage::Fetch(Fetch::Stable(_)) => true,
             VerifiedPeerMessage::Fetch(_)
             | VerifiedPeerMessage::NextKey(_)
@@ -184,8 +184,8 @@ impl Replica {
         }
         let result = handler(&mut self.agreement, vote);
 
-        // A single vote for a higher view does not prove that the view has begun. Its author should
-        // have the new-view that does, so we ask for that (VC-13).
+        // A single vote for a higher view does not prove that the view has begun. The proof is the
+        // new-view message, which the voter should have, so we ask the voter for it (VC-13).
         if matches!(result, Err(Reject::FutureView))
             && self.sync.peers.try_fetch_view(self.now.instant, self.settings.fetch_timeout)
         {
@@ -204,9 +204,9 @@ impl Replica {
         self.due.checkpoint_votes |= result.is_ok();
 
         // A peer that keeps repeating its vote for the checkpoint at which the epoch began must
-        // lack that checkpoint's certificate, so we send it. The peer's periodic status message
-        // would not reveal the lack, because that checkpoint counts as stable even without a
-        // certificate.
+        // lack that checkpoint's certificate, so we send it. We could not tell this from the peer's
+        // periodic status message, because an epoch's first checkpoint is reported as stable even
+        // before it has a certificate.
         let is_for_start = seq == self.epoch.start() && seq == self.stable();
         if result == Err(Reject::BelowWindow) && from == by && is_for_start {
             send_stable(by, observe!(self), &mut self.out);
@@ -215,20 +215,20 @@ impl Replica {
     }
 
     fn on_status(&mut self, from: ReplicaId, status: StatusMessage) {
-        // A new view agrees again on the batches that it carries over. We skip our votes on those
-        // that we had already decided, until a member's status message shows that it has not
-        // executed them. We ignore status messages of other views here, because an outdated one
-        // would make us cast votes that are no longer needed.
+        // A new view repeats the agreement on the batches that it carries over. To save work, we
+        // withhold our votes on batches that we had already decided. We cast those votes only if a
+        // member's status message shows that it has not executed the batches. A status from another
+        // view might be outdated and cause needless votes, so we ignore it here.
         if status.view == self.view() && self.epoch.committee().has(from) {
             self.agreement.on_peer_progress(status.executed);
         }
         self.sync.on_status(from, status, &self.watchdog, observe!(self), &mut self.out);
         if from == self.agreement.views().primary() {
             // A backup sends the primary the IDs of its waiting requests (an offer), and repeats an
-            // offer only if it was lost. The primary has confirmed our messages up to the time
-            // `taken`, so a later offer may still be on its way. And we are only known to have
-            // executed what the others had by `caught_up_at`, so a later offer may have led to a
-            // batch that we have not executed yet.
+            // offer only if it seems to have been lost. We assume so only if the offer is older
+            // than both of the times below. An offer sent after `taken` might still be in transit.
+            // An offer sent after `caught_up_at` might have led to a batch that the others have
+            // executed and we have not.
             let taken = self.sync.deliveries.taken(from);
             let caught_up_at = self.watchdog.caught_up_at(&self.sync.peers, observe!(self));
             self.mempool.repeat_offers(taken.min(caught_up_at), observe!(self));

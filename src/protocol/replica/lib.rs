@@ -153,15 +153,16 @@ pub struct Replica {
 struct Due {
     /// Checking whether the replica may begin to vote, after a restart or in a new epoch.
     voting: bool,
-    /// Signing the checkpoints that we have held back until enough peers agree with us on the
-    /// previous checkpoint (CP-9).
+    /// Signing further checkpoints. We hold back our vote on each checkpoint until enough peers
+    /// agree with us on the previous checkpoint (CP-9).
     checkpoint_votes: bool,
     /// Deleting the batches that are no longer needed.
     deletion: bool,
     new_view: bool,
     proposal: bool,
     compaction: bool,
-    /// Fetching the decided batches that follow the one which this peer has just sent.
+    /// Fetching more decided batches. Holds the peer that has just sent us a commit certificate,
+    /// and the sequence number of that certificate.
     fetch_after: Option<(ReplicaId, Seq)>,
     /// The number of timers that still have to run for the current tick.
     timers: usize,
@@ -181,9 +182,9 @@ impl Replica {
         self.begin_due_epoch();
         self.settle();
 
-        // These steps come last, because they rely on two things that the steps above may change:
-        // the read barrier (the sequence number that we must execute before we answer reads), and
-        // the records with which a compacted log begins.
+        // These steps come last, because the steps above may still change what they depend on.
+        // Reads and speculative execution depend on how far we have executed and voted. Compaction
+        // copies records, such as that of the current view, into the new log.
         self.reads.answer_pending_reads(observe!(self), &mut self.out);
         self.tentative.advance_shadow(observe!(self), &mut self.out);
         self.save_stable_state(self.saving_limit());
@@ -191,20 +192,21 @@ impl Replica {
         take(&mut self.out)
     }
 
-    /// Takes every step that follows from an input, until none is left. Handlers never call this
-    /// function. They only queue outputs or set a flag in `due`.
+    /// Takes every step that follows from an input, until none is left. Input handlers never call
+    /// this function. They only queue outputs or set a flag in `due`.
     ///
     /// An earlier kind of step always goes first:
     ///
-    /// 1. The agreement's outputs, so that the log and all components are as far as it is.
+    /// 1. The agreement's outputs, so that the log and all components catch up with the agreement.
     /// 2. The outputs about states. They may move the window, or stop execution.
-    /// 3. The first votes after a start, and those on checkpoints. They need a durable state.
-    /// 4. Deleting batches, which a record among the outputs might still have needed.
-    /// 5. A fetched state, and then execution, which continues from that state.
+    /// 3. The first votes after a restart, and votes on checkpoints. Both need a state that would
+    ///    survive a crash.
+    /// 4. Deleting unused batches. This must follow the outputs, whose log records may need them.
+    /// 5. Installing a fetched state, and then execution, which continues from that state.
     /// 6. A new-view or a proposal. Execution has made room in the pipeline by then, and removed
     ///    requests from the pool.
     /// 7. Fetching further decisions, which depends on how far we have executed.
-    /// 8. The next timer, so that each sees all that follows from the earlier ones.
+    /// 8. The next timer, so that each timer sees all consequences of the timers before it.
     fn settle(&mut self) {
         while !self.is_halted() {
             if let Some(output) = self.agreement.poll() {
@@ -277,8 +279,8 @@ impl Replica {
     /// holds their commit certificates, so that it can prove them to others.
     ///
     /// This can be lower than the executed number, because a state transfer brings no commit
-    /// certificates. We fetch those that are missing above the stable checkpoint, since a lagging
-    /// peer might otherwise not get them from anybody.
+    /// certificates. We fetch the missing certificates above the stable checkpoint, because we may
+    /// be the only replica from which a lagging peer can get them.
     fn provable_through(&self) -> Seq {
         self.agreement.certificates().decided_through().min(self.executed())
     }

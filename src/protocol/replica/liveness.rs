@@ -21,8 +21,8 @@ impl Replica {
             .map(|(due, _)| due)
     }
 
-    /// Returns the view that this replica would want if it complained now. That is the next view
-    /// whose primary has not declined to serve as the primary (VC-22).
+    /// Returns the view that this replica would want if it complained now. That is normally the
+    /// next view, but we skip the views of replicas that have declined to be the primary (VC-22).
     pub fn next_view(&self) -> View {
         next_view(&self.sync.peers, observe!(self))
     }
@@ -81,8 +81,9 @@ impl Replica {
         let current = self.view();
 
         // Every view-change that we send is triggered here. A view-change has to list all of our
-        // prepared certificates. So we sign none until we may vote, because until the peers have
-        // answered after a restart, we have not checked whether our log has lost some.
+        // prepared certificates. After a restart, we don't know whether our log has lost some of
+        // them until the peers have answered our query for lost votes. So we sign no view-change
+        // until we are allowed to vote.
         if !self.may_vote() {
             return;
         }
@@ -180,19 +181,18 @@ impl Replica {
             return is_needed.then_some(self.watchdog.last_progress());
         }
         // Otherwise we propose empty batches slowly, one at a time, because the epoch cannot end
-        // yet. If it waits for new voting keys, the timeout of that wait is measured by the
-        // timestamps of batches, and a few batches suffice for that. If it waits for replicas to
-        // save their states, going slowly leaves the epoch's remaining sequence numbers to clients'
-        // requests.
+        // yet. The epoch might be waiting for new voting keys. That wait times out by the
+        // timestamps of batches, so an occasional batch is enough. Or the epoch might be waiting
+        // for replicas to save their states. Going slowly then leaves its remaining sequence
+        // numbers for clients' requests.
         let is_idle = observe!(self).highest_proposed() == self.executed();
         let pause = self.settings.view_change_timeout.halved().halved();
         (is_needed && is_idle).then(|| self.watchdog.last_progress().plus(pause))
     }
 
-    /// Whether a quorum of members has little state left to save. Until then, the primary does not
-    /// rush to the end of the epoch with empty batches. A faulty member gains no power by claiming
-    /// that it has much to save, because the epoch cannot end before a quorum has saved its last
-    /// state anyway.
+    /// Whether a quorum of members has little state left to save. Only then does the primary rush
+    /// to the end of the epoch with empty batches. We can take the members' word for how much they
+    /// have to save, because the epoch cannot end before a quorum has saved its last state anyway.
     fn can_quorum_save_quickly(&self) -> bool {
         let own = self.states.has_much_to_save();
         let slow = usize::from(own) + self.sync.peers.count_with_much_to_save();

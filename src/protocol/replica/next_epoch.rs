@@ -37,13 +37,14 @@ impl Replica {
             certificate,
         );
 
-        // We may be the only replica that has all votes for the last checkpoint, and we send
-        // nothing more in the old epoch. So the others need this proof to follow us (EP-8).
+        // We might be the only replica that has received a quorum of votes for the last checkpoint,
+        // and we send no more votes in the old epoch. So the others might need this proof to follow
+        // us into the new epoch (EP-8).
         self.out.send_epoch_proofs(To::Everyone, previous, vec![epoch_proof]);
     }
 
-    /// Handles the proofs of later epochs. The verifier has checked that they follow this epoch,
-    /// or an earlier one.
+    /// Handles the proofs of later epochs. The verifier has checked that they form a chain which
+    /// starts from our epoch or from an earlier one.
     pub(crate) fn on_epoch_proofs(
         &mut self,
         epoch_proofs: Vec<VerifiedEpochProof>,

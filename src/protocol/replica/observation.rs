@@ -85,8 +85,8 @@ impl<'a> Observation<'a> {
         self.epoch.committee().replicas().filter(move |replica| *replica != id)
     }
 
-    /// Whether a replica is allowed to receive the cluster's data, because it is a member or is
-    /// planned to join in the next epoch (EP-13).
+    /// Whether a replica is allowed to receive the cluster's data. Members are, and so are the
+    /// replicas that are planned to join in the next epoch (EP-13).
     pub(crate) fn may_have_data(&self, replica: ReplicaId) -> bool {
         let is_joining = |next_epoch: &NextEpoch| next_epoch.key_of(replica).is_some();
         self.epoch.committee().has(replica)
@@ -130,9 +130,9 @@ impl<'a> Observation<'a> {
     /// The next sequence number to execute is exempt from the limit. Otherwise later proposals that
     /// arrive first could use up the room, and block execution.
     pub(crate) fn has_room_for_proposal(&self, seq: Seq) -> bool {
-        // A replica that fetches a state executes nothing, but the others may need its votes. If we
-        // counted from its last executed batch, it would soon reach the limit and stop voting. So
-        // batches up to a certified checkpoint do not count.
+        // A replica executes nothing while it fetches a state, but the others might need its votes.
+        // If all of its unexecuted batches counted towards the limit, it would soon reach the limit
+        // and stop voting. So we count only the batches above the highest certified checkpoint.
         let done = self.executed.max(self.states.highest_certified());
         let limit = self.epoch.parameters.batch_bytes.saturating_mul(MAX_HELD_BATCHES);
         seq <= done.next() || self.proposed_bytes_above(done) < limit
@@ -228,7 +228,8 @@ impl<'a> Observation<'a> {
     }
 
     /// Whether this cluster was restored from a snapshot, and needs more batches after `seq` to
-    /// reach its first checkpoint. Until then, no quorum has certified the restored state (RS-6).
+    /// reach its first checkpoint. The cluster should get there soon, because until then no quorum
+    /// has certified the restored state (RS-6).
     pub(crate) fn lacks_first_checkpoint(&self, seq: Seq) -> bool {
         self.epoch.genesis().origin.is_some()
             && self.states.highest_certified() == Seq::GENESIS
@@ -240,8 +241,9 @@ impl<'a> Observation<'a> {
     /// Whether this replica answers reads at all (RD-5).
     pub(crate) fn may_answer_reads(&self) -> bool {
         // A read must wait for every batch for which this replica may have sent a commit. A
-        // restarted replica works out which batches those are from its log and its peers' answers,
-        // and only has all the answers that it needs by the time it may vote.
+        // restarted replica finds out which batches those are from its log, and by querying its
+        // peers. It is allowed to vote only once enough peers have answered, so `may_vote` tells us
+        // that this step is complete.
         let knows_barrier = self.may_vote;
         let trusts_state = !self.is_in_transfer && !self.states.is_diverged();
 

@@ -25,8 +25,8 @@ pub enum Outgoing {
     Peer(To, Epoch, Box<PeerMessage>),
     /// To a process of a client, if it is connected.
     Client(ClientProcess, ToClient),
-    /// A note to this replica itself, which says that the log record that reserves its votes in
-    /// this view, up to this sequence number, is now on disk (OP-3). The host delivers it as
-    /// [`super::Input::Reserved`].
+    /// A note to this replica itself that a vote reservation is now on disk. The reservation is a
+    /// log record that covers the replica's prepares and pre-prepares in this view, up to this
+    /// sequence number (OP-3). The host delivers it as [`super::Input::Reserved`].
     Reserved(View, Seq),
 }

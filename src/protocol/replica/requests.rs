@@ -66,11 +66,11 @@ impl Replica {
         from: ReplicaId,
         next: Verified<Signed<NextKey>>,
     ) -> Result<(), Reject> {
-        // An announcement that reports a lost disk is valid only if a minimum interval has passed
-        // since that replica's previous loss, and the primary's clock decides whether it has. A
-        // backup's clock may be ahead, so the backup subtracts the allowed clock skew. Otherwise it
-        // could wait for an announcement that a correct primary cannot order yet, and depose that
-        // primary (EP-6).
+        // A replica is allowed to announce a lost disk only if a minimum interval has passed since
+        // its previous loss. That interval is measured by the primary's clock. A backup's clock
+        // might be ahead, so the backup subtracts the allowed clock skew from its own time.
+        // Otherwise the backup could accept an announcement that a correct primary cannot order
+        // yet, and then blame that primary for the delay (EP-6).
         let tolerance = if self.agreement.views().is_primary() {
             Span::ZERO
         } else {

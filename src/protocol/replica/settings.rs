@@ -47,8 +47,8 @@ pub struct ReplicaSettings {
     /// If agreement on a batch usually takes longer, the replica waits for that long instead, but
     /// at most for a quarter of `view_change_timeout`.
     pub shared_checks_timeout: Span,
-    /// How many sequence numbers one vote reservation covers: a log record that says in advance
-    /// that this replica may vote on them (OP-3).
+    /// The number of sequence numbers that one vote reservation covers. A reservation is a log
+    /// record that announces in advance that this replica might vote on those numbers (OP-3).
     ///
     /// A prepare or pre-prepare for a reserved number needs no disk sync of its own. In return, the
     /// replica may have to abstain on these numbers after a crash (OP-4). With 0, each vote is

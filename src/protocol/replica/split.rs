@@ -21,8 +21,9 @@ pub struct Split {
     pub seq: Seq,
     /// Who has signed which digest for the checkpoint `seq`.
     pub signers: Signers,
-    /// The replicas that have signed the last checkpoint of the window. They cannot change sides
-    /// any more, because a replica signs each checkpoint only once.
+    /// The replicas that have signed the last checkpoint of the window. A replica signs each
+    /// checkpoint only once, so these replicas have no checkpoint left in the window on which they
+    /// could switch to agreeing with the others.
     pub signed_last: BTreeSet<ReplicaId>,
     /// Whether every checkpoint in the window of sequence numbers is split. The window only moves
     /// when one of its checkpoints gets a quorum, so the cluster then cannot get past it.

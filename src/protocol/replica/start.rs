@@ -37,8 +37,8 @@ pub struct StartOptions {
     pub identity: (PublicKey, Arc<dyn Signer>),
     /// Creates the signers of voting keys.
     pub create_signer: SignerFactory,
-    /// The secret of the first voting key, for a disk without keys. None if the replica lost its
-    /// disk.
+    /// The secret of a founding member's first voting key. It is used only if the disk has no keys
+    /// yet. None if the replica lost its disk.
     pub first_secret: Option<VotingSecret>,
     /// A secure source of random bytes.
     pub random: RandomBytes,
@@ -145,8 +145,9 @@ impl Replica {
         replica.restore(states, batches, decided)?;
 
         // A cluster that was restored from a backup begins with the backup's data, its base state.
-        // A replica with a voting key answers reads, so if it lacks that data and is not fetching a
-        // state, it would answer them from an empty state. We refuse to start instead (RS-6).
+        // We refuse to start if this replica has a voting key, but neither has that data nor is
+        // fetching a state. A replica with a voting key answers reads, and here it would answer
+        // them from an empty state (RS-6).
         if replica.epochs.has_key() && replica.executor.lacks_base() && !replica.is_in_transfer() {
             return Err(StartError::NoBase);
         }
@@ -169,8 +170,8 @@ impl Replica {
     /// Begins the latest epoch for which the cluster's configuration file has a proof, if the disk
     /// is still in an earlier epoch (EP-9).
     ///
-    /// We must not ask the members of the epochs in between what came next, because they may all
-    /// have left the cluster and turned faulty since.
+    /// We jump straight to that epoch instead of asking the members of each earlier epoch for its
+    /// successor, because those members might all have left the cluster and turned faulty since.
     fn begin_proven_epoch(&mut self) {
         let mut later = self.epoch.genesis().proven_epochs();
         later.retain(|proven| proven.epoch.number() > self.epoch.number());
@@ -240,9 +241,9 @@ impl Replica {
     /// Rebuilds the checkpoint states from before the restart, by loading the saved states and
     /// replaying the logged batches (ST-7).
     ///
-    /// Usually there is one saved state, at or below the stable checkpoint. There may also be a
-    /// later one, which was fetched or is the last of the epoch. Peers may still need the stable
-    /// state in that case, so we compute it, too.
+    /// Usually there is one saved state, at or below the stable checkpoint. There might also be a
+    /// later saved state, if we have fetched one or have reached the end of the epoch. Even then we
+    /// compute the state of the stable checkpoint, because peers might still need it.
     fn reproduce_states(
         &mut self,
         mut states: BTreeMap<Seq, Tree>,
@@ -383,10 +384,10 @@ impl Replica {
 
     /// Makes reads wait for all batches that may have been decided, as far as a peer knows (RD-4).
     fn raise_barrier_for(&mut self, answer: &VerifiedStartAnswer) {
-        // The peer has sent its highest prepared certificate. If a later new-view ends below the
-        // certificate's sequence number, the batch was not decided, because a new-view carries over
-        // all decided batches. An idle cluster might never execute that number, so reads must not
-        // wait for it.
+        // Reads must wait for the batch in the peer's highest prepared certificate, unless we know
+        // that it was not decided. We know that if a later new-view ends below the batch's sequence
+        // number, because a new-view carries over all decided batches. Reads must not wait in that
+        // case, since an idle cluster might never execute that sequence number.
         if let Some(certificate) = &answer.highest
             && !self.agreement.views().is_ruled_out(certificate.view(), certificate.seq())
         {

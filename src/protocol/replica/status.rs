@@ -158,8 +158,8 @@ impl Replica {
         observe!(self).may_answer_reads().then(|| self.reads.barrier())
     }
 
-    /// The replicas that have been removed from the cluster. They get epoch proofs and
-    /// certificates, but no data.
+    /// The replicas that have been removed from the cluster. We still send them epoch proofs and
+    /// checkpoint certificates, but no batches or states.
     pub fn departed(&self) -> impl Iterator<Item = ReplicaId> {
         self.epoch
             .former_members()
@@ -168,8 +168,8 @@ impl Replica {
             .filter(|replica| !observe!(self).may_have_data(*replica))
     }
 
-    /// The replicas that may connect: those that have just left, the members, and those that may
-    /// join.
+    /// The replicas that are allowed to connect to this one: the members, the replicas that have
+    /// just left the cluster, and the replicas that are preparing to join it.
     pub fn contacts(&self) -> impl Iterator<Item = Contact<'_>> {
         let former = self.epoch.former_members();
         let members = &*self.epoch.members;
@@ -229,8 +229,8 @@ pub struct MemoryUsage {
     pub wanted: usize,
     /// States at checkpoints, checkpoint certificates, and votes on checkpoints.
     pub checkpoints: usize,
-    /// States that wait for the disk; at most one for each checkpoint of the window, and a fetched
-    /// one.
+    /// States that would not survive a crash yet. There is at most one for each checkpoint in the
+    /// window, plus one from a state transfer.
     pub unsaved_states: usize,
     /// Evidence against faulty replicas.
     pub evidence: usize,

@@ -17,8 +17,8 @@ use std::fmt;
 /// The replicas' traffic is compared at this interval.
 const INTERVAL: Span = Span::milliseconds(250);
 
-/// A replica may cost the client this many times as much CPU time as the `(f + 1)`-th busiest
-/// replica does.
+/// A replica is allowed to cost the client this many times as much CPU time as the `(f + 1)`-th
+/// busiest replica does. At most `f` replicas are faulty, so they cannot inflate that baseline.
 const MAX_FACTOR: u64 = 2;
 
 /// In addition to what `MAX_FACTOR` allows, each replica may use one sixteenth of a core, which is
@@ -49,7 +49,7 @@ const FORGIVEN_AFTER: Span = Span::seconds(600);
 pub enum Offence {
     /// A frame above the limit that follows from the cluster's parameters.
     Oversized,
-    /// A frame that is no message, or would take too much memory to decode.
+    /// A frame that is not a valid message, or would take too much memory to decode.
     Malformed,
     /// A bad signature, or a proof or record of the ledger that does not match its signatures.
     BadSignature,
@@ -123,7 +123,8 @@ struct Suspension {
     length: Span,
 }
 
-/// What each replica has cost a client, and which ones are suspended.
+/// Tracks how much CPU time each replica has cost the client, and which replicas are suspended
+/// (temporarily disconnected).
 #[derive(Default)]
 pub(super) struct AbuseDetector {
     allowances: BTreeMap<ReplicaId, Allowance>,

@@ -92,9 +92,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Calls a function with each message from a replica that the client was waiting for, before
-    /// the client checks the message, for example to show which replica is faulty. Do not rely on
-    /// the content: a single replica may misbehave.
+    /// Sets a callback that sees each expected message from a replica, for example to show which
+    /// replica is faulty. The callback runs before the client checks the message, so do not rely on
+    /// the content: the sender might be lying.
     #[doc(hidden)]
     pub fn observer(
         self,
@@ -112,8 +112,9 @@ impl ClientBuilder {
     /// Starts a client on the current Tokio runtime, and connects it to all replicas.
     ///
     /// This method returns without waiting for the connections to open. Instead, each request waits
-    /// for them until its timeout. It fails if the TLS key is invalid. Any number of clients may
-    /// use the same keys, each with its own session.
+    /// for the connections until its timeout. The method fails if the TLS key is invalid.
+    ///
+    /// Any number of clients can use the same keys, each with its own session.
     pub async fn connect(self) -> Result<Client, ConnectError> {
         let genesis = Arc::clone(self.directory.genesis());
         let endpoint = Endpoint::new(

@@ -1,7 +1,8 @@
 //! Combines the operations of several callers into one bundle.
 //!
-//! Each bundle costs every replica one signature check and its messages, whatever its size. So
-//! operations wait for others until they fill a bundle, or as long as [`super::pacing`] says.
+//! Each bundle costs every replica one signature check and the same number of messages, whatever
+//! its size. So we hold operations back until they fill a bundle, or until [`super::pacing`]
+//! decides that they have waited long enough.
 
 use super::callers::{Caller, Callers, ReplyTo};
 use super::pacing::{MAX_BUNDLES, Pacing, USUAL_BUNDLES};
@@ -99,8 +100,8 @@ impl Bundler {
         self.bytes += write.bytes();
     }
 
-    /// Whether more operations may wait here. We apply the same limits as the `Session` applies to
-    /// its own queue of operations.
+    /// Whether the queue has room for more operations. We apply the same limits as the `Session`
+    /// applies to its own queue of operations.
     pub(super) fn has_room(&self) -> bool {
         (self.writes.len() as u64) < MAX_WAITING_OPERATIONS
             && self.operations < MAX_WAITING_OPERATIONS
@@ -238,7 +239,7 @@ mod tests {
         receiver
     }
 
-    /// The number of operations in a bundle, and those of each caller.
+    /// The total number of operations in a bundle, and the number that each caller contributed.
     fn sizes(bundle: Option<(Vec<Blob>, Callers)>) -> Option<(usize, Vec<usize>)> {
         let (operations, callers) = bundle?;
         Some((operations.len(), callers.iter().map(|caller| caller.operations.len()).collect()))

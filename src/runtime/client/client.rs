@@ -91,8 +91,8 @@ impl Client {
         health::wrong_answers(self).into_iter().map(|(replica, count)| (replica.0, count)).collect()
     }
 
-    /// Waits until a watch has made progress, however long that takes. Dropping this future loses
-    /// the progress.
+    /// Waits until a watch has made progress, however long that takes. If the caller drops this
+    /// future, any events that were already handed to the future are lost.
     pub(super) async fn progress(&self, of: Arc<Subscription>) -> Result<WatchProgress, Error> {
         self.send(&self.commands, |_, reply| Command::Watch(of, reply)).await
     }
@@ -211,14 +211,14 @@ impl Client {
         }
     }
 
-    /// What the cluster knows about this client.
+    /// Reads this client's own entry in the cluster's list of clients.
     pub async fn own_record(&self) -> Result<Option<ClientRecord>, Error> {
         let answer = self.read(clients::query(self.id)).await?;
         let found = clients::decode_answer(&answer.result).ok_or(Error::Unreadable)?;
         Ok(found.into_iter().find(|(id, _)| *id == self.id).map(|(_, record)| record))
     }
 
-    /// All clients of the cluster, also revoked ones.
+    /// Lists all clients of the cluster, including revoked clients.
     pub async fn clients(&self) -> Result<Vec<(ClientId, ClientRecord)>, Error> {
         let mut clients: Vec<(ClientId, ClientRecord)> = Vec::new();
         loop {

@@ -75,8 +75,8 @@ impl RawClient {
 }
 
 impl ClientConfig {
-    /// Loads the client's file and the cluster's, and checks them. [`ClientConfig::keys`] loads the
-    /// keys.
+    /// Loads and checks the client's configuration file and the cluster file. The private keys are
+    /// loaded separately, by [`ClientConfig::keys`].
     pub fn load(path: &Path) -> Result<ClientConfig, ConfigError> {
         ClientConfig::load_for_service(path, &ServiceDirectories::default())
     }

@@ -89,8 +89,8 @@ impl KeyValueClient {
         Requested::from_outcome(self.read(show, ReadMode::Quorum).await?.1)
     }
 
-    /// Reads all open and closed change requests that the store still keeps and that the client may
-    /// see, oldest first.
+    /// Lists the change requests that the client is allowed to see, oldest first. The list includes
+    /// closed requests for as long as the store keeps them.
     pub async fn change_requests(&self) -> Result<Vec<ChangeRequest>, Error> {
         let mut all: Vec<ChangeRequest> = Vec::new();
         loop {

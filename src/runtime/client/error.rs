@@ -74,8 +74,8 @@ pub enum Error {
         why_unknown(*declined, missing)
     )]
     Unknown {
-        /// The reason with which at least `f + 1` replicas last refused the request, or `None` if
-        /// the request simply timed out.
+        /// The reason for the latest refusal of the request by at least `f + 1` replicas, or `None`
+        /// if the request simply timed out.
         #[doc(hidden)]
         declined: Option<Refusal>,
         /// The replicas without a connection.

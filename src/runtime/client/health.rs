@@ -1,4 +1,5 @@
-//! What a client observes about the health of the cluster.
+//! Reports on the cluster's health as a client sees it: whether requests succeed, which replicas
+//! are connected, and which have misbehaved.
 
 use crate::abuse::Offences;
 use crate::task::Command;
@@ -42,8 +43,9 @@ pub fn offences(client: &Client) -> watch::Receiver<Offences> {
     client.offences.clone()
 }
 
-/// Waits briefly for the replicas whose answers to the last request were not needed, so that
-/// [`wrong_answers`] includes them. Other requests pause meanwhile.
+/// A request completes as soon as enough replicas agree. This function waits briefly for the other
+/// replicas to answer the last request, so that [`wrong_answers`] covers their answers too. Other
+/// requests pause meanwhile.
 pub async fn await_late_answers(client: &Client) {
     let (done, finished) = oneshot::channel();
     if client.commands.send(Command::AwaitLateAnswers(done)).await.is_ok() {

@@ -32,9 +32,9 @@ type Part = Result<(u64, ListResult), Error>;
 /// ```
 pub struct Items {
     client: KeyValueClient,
-    /// The keys that were not read yet; none after the last part.
+    /// The range of keys that remains to be read, or `None` after the last page.
     rest: Option<KeyRange>,
-    /// The revision of all parts; 0 before the first one.
+    /// The revision at which all pages are read, or 0 until the first page has arrived.
     revision: u64,
     /// The items that were read and not returned yet.
     items: VecDeque<Item>,

@@ -127,7 +127,7 @@ impl TxnResult {
 pub struct ReadResult<T> {
     /// The data.
     pub found: T,
-    /// How it was read, and how recent it is.
+    /// Whether the data came from a quorum read or went through consensus, and how recent it is.
     pub how: ReadSource,
 }
 
@@ -382,10 +382,12 @@ impl KeyValueClient {
         self.revision_by(ReplicaResponses::latest_revision).await
     }
 
-    /// Returns a revision that at least one correct replica has reached, but which may not be the
-    /// latest. While others are writing, the replicas report different revisions, so finding the
-    /// latest one can take a round of consensus, which counts against the client's rate limit. This
-    /// method avoids that round as long as enough replicas respond.
+    /// Returns a revision that at least one correct replica has reached, but which might not be the
+    /// latest.
+    ///
+    /// This is cheaper than finding the latest revision. During concurrent writes the replicas
+    /// report different revisions, and finding the latest can then take a round of consensus, which
+    /// counts against the client's rate limit.
     #[doc(hidden)]
     pub async fn recent_revision(&self) -> Result<u64, Error> {
         self.revision_by(|responses| responses.reached(responses.revisions())).await
@@ -451,8 +453,8 @@ impl KeyValueClient {
         Items::new(self.clone(), keys)
     }
 
-    /// Reads a range of keys. At an earlier revision, fewer replicas must agree than for the latest
-    /// data.
+    /// Reads a range of keys. If the range names a revision, the data cannot change any more, so
+    /// `f + 1` matching answers are enough instead of a quorum.
     pub async fn range(
         &self,
         range: Range,
@@ -514,10 +516,10 @@ impl KeyValueClient {
     fn decode_done(&self, Done { seq, result }: &Done) -> Result<(Written, KvOutcome), Error> {
         let (revision, mut outcome) = decode(result)?;
         if let KvOutcome::History(page) = &mut outcome {
-            // The store derives this flag from its data, and whoever prepared a restore from a
-            // backup could have forged that data to hide the restore. So we also consult the
-            // genesis (the founding configuration), which cannot be forged because the cluster ID
-            // is its hash (HI-5).
+            // The replicas compute `is_cluster_restored` from their stored data. But whoever
+            // restores a cluster from a backup supplies that data, and could forge it to hide the
+            // restore. So we also check whether the genesis (the founding configuration) records a
+            // restore. The genesis cannot be forged, because the cluster ID is its hash (HI-5).
             page.is_cluster_restored |= current_epoch(&self.client).genesis().origin.is_some();
         }
         Ok((Written { revision, seq: *seq }, outcome))
@@ -534,8 +536,9 @@ impl KeyValueClient {
             // At least one of the `f + 1` answers is from a correct replica. That is also enough to
             // believe that the revision was compacted, because a compaction is permanent.
             Ok(KvResult::Refused(KvRefusal::Compacted) | KvResult::Done { .. }) => Ok(answer),
-            // Any other refusal may come from a lagging replica that doesn't know the revision or a
-            // new right yet, together with faulty replicas. So we ask a quorum.
+            // Any other refusal might be wrong. The one correct replica among the `f + 1` might be
+            // lagging, and not yet know the revision or a newly granted access right. So we repeat
+            // the read with a full quorum.
             Ok(KvResult::Refused(_)) | Err(_) => self.client.read(operation).await,
         }
     }

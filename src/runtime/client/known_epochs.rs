@@ -1,9 +1,10 @@
 //! Keeps a long-running process up to date with the cluster's epochs (its successive memberships),
 //! so that it can verify files that others give it (EP-9).
 //!
-//! Replicas that have left may have kept their voting keys. A verifier refuses their forgeries only
-//! if it knows where their epoch ended, so the cluster file that the process read at its start is
-//! not enough.
+//! Replicas that have left the cluster might have kept their voting keys, and could use them to
+//! sign a false continuation of their old epoch. A verifier can reject such a forgery only if it
+//! knows where that epoch ended. The cluster file that the process read at startup is not enough,
+//! because it lacks later membership changes.
 
 use crate::health::current_epoch;
 use crate::task::Command;
@@ -22,8 +23,9 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Makes the client learn each epoch soon after it begins. Never returns.
 ///
-/// An idle client is not told when the membership changes. If it only asked when it needed to know,
-/// a quorum of former members could by then be impersonating the cluster.
+/// An idle client is not told when the membership changes, so we poll. If the client asked only on
+/// demand, all the members that it knows might have been replaced by then, and a quorum of those
+/// former members could impersonate the cluster.
 pub async fn follow_epochs(client: Client) {
     loop {
         tokio::time::sleep(FOLLOW_INTERVAL).await;

@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// A client that waits for a lock reads the whole queue of waiters if it has at most this many
-/// keys. Such a small read is so cheap that it does not count against the client's rate limit for
-/// expensive operations (WK-2).
+/// While waiting for a lock, a client reads the whole queue of waiters if the queue has at most
+/// this many keys. Such a small read is so cheap that it does not count against the client's rate
+/// limit for expensive operations (WK-2).
 const SHORT_QUEUE: u32 = 32;
 
 /// Pause before a retry, after too few replicas have answered.
@@ -96,8 +96,8 @@ impl Lease {
         while self.is_held() {
             let pause = pause_before(time.borrow().held_until());
             if let Ok(Err(_)) = tokio::time::timeout(pause, time.changed()).await {
-                // The renewal task has ended, for example with the client's runtime. `changed` now
-                // returns at once, so we sleep to avoid a busy loop.
+                // The renewal task has ended, for example because the client's runtime was shut
+                // down. `changed` now returns at once, so we sleep to avoid a busy loop.
                 tokio::time::sleep(pause).await;
             }
         }
@@ -139,7 +139,8 @@ impl Drop for Lease {
     }
 }
 
-/// Renews a lease until it may have ended, and publishes each answer.
+/// Keeps renewing a lease until the lease might have ended. After each answer, it publishes how
+/// long the lease is certain to last.
 async fn renew(client: KeyValueClient, id: LeaseId, published: watch::Sender<LeaseTime>) {
     let mut time = *published.borrow();
     let mut unanswered = JoinSet::new();
@@ -254,7 +255,8 @@ impl KeyValueClient {
         }
     }
 
-    /// Waits until a key changes after a revision, or is deleted. May return earlier.
+    /// Waits until the key is changed or deleted after `revision`. This might also return without a
+    /// change, so the caller has to check again.
     async fn await_change(&self, key: &[u8], revision: u64) -> Result<(), Error> {
         match self.watch_after(KeyRange::single(key), revision).next().await {
             // If the history was compacted, we can't tell whether the key has changed. We return
@@ -319,8 +321,8 @@ impl Lock {
         self.token
     }
 
-    /// Waits until another client may hold the lock: its lease is lost, or a client has removed its
-    /// key.
+    /// Waits until this client can no longer be sure that it holds the lock. That happens if the
+    /// lock's lease might have expired, or if some client has removed the lock's key.
     pub async fn lost(&self) {
         let removed = async {
             // If the cluster does not answer, we keep retrying. The other branch below still
@@ -346,7 +348,8 @@ impl Lock {
         Ok(())
     }
 
-    /// The lease of the lock. If it is lost, another client may hold the lock.
+    /// The lease through which the lock is held. Once the lease is lost, another client might hold
+    /// the lock.
     pub fn lease(&self) -> &Lease {
         &self.lease
     }

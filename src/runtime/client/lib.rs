@@ -58,12 +58,13 @@
 //! is [`Error::Unknown`], which means that the operation may have been executed, or may still be.
 //! The client will not report the outcome later.
 //!
-//! To find out what happened, send an *ordered* read on the same client ([`ReadMode::Ordered`],
-//! [`TypedClient::query_ordered`]): if the operation was not executed before that read, it never
-//! will be. This works because the read tells the cluster which earlier requests the client has
-//! finished with. That list ends at the oldest request that is still in progress, so wait for all
-//! earlier requests first. An ordinary quorum read does not settle the outcome, because the
-//! operation may still be executed after it.
+//! To find out what happened, wait for all earlier requests on the same client to return, and then
+//! send an *ordered* read ([`ReadMode::Ordered`], [`TypedClient::query_ordered`]). If the operation
+//! was not executed before that read, it never will be.
+//!
+//! This works because an ordered read tells the cluster that the client has finished with all
+//! requests before the oldest one still in progress. An ordinary quorum read does not settle the
+//! outcome, because the operation might still be executed after the read.
 //!
 //! A request from another process cannot settle the outcome either. If a process exits with an
 //! operation in progress, a faulty replica can have that operation executed much later. Where that

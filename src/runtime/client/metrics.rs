@@ -1,4 +1,5 @@
-//! The metrics with which gateways, ledger followers and snapshot schedules name faulty replicas.
+//! Prometheus metrics that identify faulty replicas. Long-running clients export them: gateways,
+//! ledger followers and scheduled snapshots.
 
 use crate::Client;
 use crate::abuse::{Offence, Offences};
@@ -13,7 +14,8 @@ use std::fmt;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What a client has observed of each replica.
+/// Prometheus counters of each replica's wrong answers, and of the times that the client has
+/// disconnected the replica for misbehaviour.
 ///
 /// Every member's counters are exported from the start, even while they are 0, because Prometheus
 /// sees no increase in a counter that first appears with the value 1.

@@ -21,10 +21,11 @@ use quorate_core::types::{Instant, Span};
 pub(super) const MAX_BUNDLES: usize = 32;
 
 /// With this many bundles in progress, either the cluster is overloaded or a faulty primary is
-/// delaying them. Backups replace a primary that delays a request for too long (VC-2), but they can
-/// only time requests that we have sent, and we stop sending at `MAX_BUNDLES`. So from here on we
-/// send at most one bundle per `OVERDUE_SPACING`, in order not to reach `MAX_BUNDLES` before the
-/// backups time out.
+/// delaying the bundles. We then send at most one bundle per `OVERDUE_SPACING`.
+///
+/// The reason is that backups replace a primary that delays a request for too long (VC-2), but they
+/// can only time requests that we have sent. If we quickly reached `MAX_BUNDLES`, further
+/// operations would wait in this client, where no backup can see their delay.
 pub(super) const USUAL_BUNDLES: usize = 16;
 const OVERDUE_SPACING: Span = Span::milliseconds(300);
 
@@ -38,7 +39,7 @@ const MIN_SPACING: Span = Span::milliseconds(8);
 const MIN_DISTANT_SPACING: Span = Span::milliseconds(4);
 const DISTANT_LATENCY: Span = Span::milliseconds(25);
 
-/// The upper limit for that spacing between two bundles.
+/// The longest that the spacing between two bundles can grow because of queueing in the cluster.
 const MAX_SPACING: Span = Span::milliseconds(25);
 
 /// Maximum time to wait for the callers of a finished bundle to submit their next operations. The
@@ -86,7 +87,8 @@ impl Pacing {
         self.gather_until = now.plus(latency.min(MAX_GATHERING));
     }
 
-    /// When a bundle that is not full may be sent, if no other event comes first.
+    /// The earliest time at which to send a bundle that is not full. The answer can change when a
+    /// caller submits an operation or a bundle completes.
     pub(super) fn due(&self, in_progress: usize) -> Instant {
         if in_progress >= USUAL_BUNDLES {
             return self.last_sent.plus(OVERDUE_SPACING);

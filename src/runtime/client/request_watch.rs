@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The watch polls the list of change requests at this interval. It cannot use a key watch, because
-/// change requests are not keys. A request can also start waiting for a party without being written
-/// to, when the party's earlier consent lapses.
+/// change requests are not keys. Besides, a party's earlier consent can lapse, and the request then
+/// needs that consent again although nobody has modified the request.
 const READ_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The change requests that wait for the consent of a client's party.

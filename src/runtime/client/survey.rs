@@ -39,8 +39,8 @@ pub struct NoResponse {
     pub why: String,
     /// The operating system's error by itself, if the replica could not be reached.
     pub cause: Option<String>,
-    /// Whether the client or the replica refused the connection, because the other side is not
-    /// in its genesis. Retrying does not help then.
+    /// Whether the client or the replica refused the connection, because it does not recognise the
+    /// other side as part of its cluster. Retrying does not help then.
     pub is_refusal: bool,
     /// Whether the replica's host accepted the connection, but the replica did not respond in time.
     pub is_hung: bool,
@@ -189,8 +189,9 @@ impl Survey {
         without_times(self.ask(ClientQuery::Evidence, self.timeout).await)
     }
 
-    /// Like [`Survey::evidence`], but waits only briefly for the others once a quorum has
-    /// responded. So a replica that claims evidence and then hangs does not cost another timeout.
+    /// Like [`Survey::evidence`], but waits only briefly for the remaining replicas once a quorum
+    /// has responded. This keeps a faulty replica from holding us up for a full timeout by
+    /// announcing evidence in its status and then never sending it.
     pub async fn evidence_of_quorum(&self) -> Responses<Vec<EvidenceRecord>> {
         without_times(self.ask(ClientQuery::Evidence, WAIT_AFTER_QUORUM).await)
     }
@@ -273,7 +274,7 @@ impl TraceReader {
 
 struct QueryConnection {
     connection: Connection,
-    /// How messages refer to the replica.
+    /// The replica's name in error messages.
     label: String,
 }
 

@@ -17,15 +17,15 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 /// If replicas refuse to stream a watch's events, we fetch the next events through consensus
-/// instead. Unless that fails for good, the watch then pauses for this long before it asks for a
-/// stream again.
+/// instead. The watch then pauses for this long before it asks for a stream again.
 const PAUSE_AFTER_REFUSALS: Duration = Duration::from_millis(200);
 
 /// The next events, and the position after them.
 struct Fetched {
     events: Vec<Event>,
     position: Position,
-    /// The subscription, if it continues at that position.
+    /// The subscription from which to take the events after `position`, or `None` if the watch has
+    /// to subscribe again.
     subscription: Option<Arc<Subscription>>,
 }
 
@@ -80,8 +80,9 @@ impl Watch {
     }
 
     /// Makes the watch advance to each new revision immediately, even if only unwatched keys have
-    /// changed. The watch then survives a compaction at the latest revision, but it costs as many
-    /// messages as a watch of all keys.
+    /// changed. A watch fails if the history is compacted beyond its position, so keeping up lets
+    /// it survive a compaction at the latest revision. In return, it costs as many messages as a
+    /// watch of all keys.
     pub fn following_revisions(self) -> Watch {
         let topic = Topic { reports_revisions: true, ..self.topic };
         Watch { topic, subscription: None, open: None, ..self }

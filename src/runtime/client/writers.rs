@@ -23,8 +23,8 @@ impl Writers {
         client: &KeyValueClient,
         writers: impl IntoIterator<Item = ClientId>,
     ) -> Result<(), Error> {
-        // A query returns a page of clients, from the given id on. In ascending order, one page
-        // often covers the next writers, too.
+        // A query returns a page of clients, beginning at the given ID. We visit the writers in
+        // ascending order, so that one page often covers the next few writers too.
         for writer in BTreeSet::from_iter(writers) {
             if self.knows(writer) {
                 continue;

@@ -97,8 +97,8 @@ impl Cluster {
             );
         }
         if !self.allows_divergence {
-            // We give lagging replicas time to catch up. Any that still lag are compared on the
-            // batches that they have executed.
+            // We give lagging replicas time to catch up before we compare states. If a replica
+            // still lags afterwards, only the states that it has reached are compared.
             let working = self.correct_among(self.working());
             unblock(move || verdict::catch_up(&working)).await;
         }

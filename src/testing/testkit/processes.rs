@@ -1,8 +1,8 @@
 //! A cluster of processes on this machine. Each replica runs in its own `quorate` process, which
 //! can be paused or killed.
 //!
-//! Dropping [`Processes`] kills all of them. They also stop when their standard input closes, which
-//! the system does even if the parent process is killed.
+//! Dropping [`Processes`] kills all the replicas. A replica also stops when its standard input
+//! closes, so it exits even if the parent process is killed.
 
 use super::admin;
 use super::byzantine::DEVIATION;
@@ -252,8 +252,9 @@ impl Processes {
     pub fn pause(&self, id: u16) {
         self.signal(id, Signal::STOP);
         if let Some(pid) = self.pid(id) {
-            // On a busy machine, a process may run on for a while after the signal. `NOWAIT` leaves
-            // the exit status of an ended process for later calls.
+            // We wait because, on a busy machine, a process might keep running for a while after
+            // the signal. If the process has exited instead, `NOWAIT` leaves its exit status for a
+            // later `wait` to collect.
             let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
             let _ = waitid(WaitId::Pid(pid), stopped);
         }
@@ -270,8 +271,8 @@ impl Processes {
         }
     }
 
-    /// Process id of a replica. The system cannot reuse it before this struct waits for the
-    /// process.
+    /// The process ID of a replica. The ID is safe to signal even if the process has ended, because
+    /// the system cannot reuse it until we have reaped the child.
     fn pid(&self, id: u16) -> Option<Pid> {
         let child = self.children.get(&id)?;
         Pid::from_raw(i32::try_from(child.id()).ok()?)

@@ -9,8 +9,9 @@ use std::fmt::Display;
 use std::fs;
 use std::str::FromStr;
 
-/// Tests may change only this table of a replica's file and the tables after it. The earlier part
-/// holds the paths, the addresses and the log settings, on which a test cluster relies.
+/// The header of the first TOML table that tests are allowed to change in a replica's configuration
+/// file. Everything before it holds the paths, the addresses and the log settings, on which a test
+/// cluster relies.
 const FIRST_TABLE: &str = "\n[settings]\n";
 
 /// The settings of the table `[testing]`. A generated replica file does not list them, so they have

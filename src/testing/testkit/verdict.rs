@@ -59,8 +59,8 @@ pub enum Finding {
     },
 }
 
-/// Waits until each of these replicas has executed every batch whose results any of them may have
-/// sent to a client. Gives up when no lagging replica has made progress for a while, and returns
+/// Waits until all these replicas have executed every batch whose results a client might have seen
+/// from any of them. Gives up when no lagging replica has made progress for a while, and returns
 /// the replicas that are still behind.
 pub fn catch_up(replicas: &BTreeMap<u16, WitnessAt>) -> Vec<u16> {
     catch_up_within(replicas, PATIENCE)
@@ -73,8 +73,9 @@ pub(crate) fn catch_up_within(replicas: &BTreeMap<u16, WitnessAt>, patience: Dur
     loop {
         let ask = |(id, witness): (&u16, &WitnessAt)| (*id, witness.progress().unwrap_or_default());
         let all = BTreeMap::from_iter(replicas.iter().map(ask));
-        // The goal never rises, or ongoing writes would keep us waiting for ever. It may fall,
-        // because a view change can drop a batch that was not committed yet.
+        // The goal is the highest sequence number whose results a client might have seen. We never
+        // raise it, or ongoing writes would keep us waiting for ever. It can fall, because a view
+        // change can drop a batch that was not committed yet.
         goal = goal.min(all.values().map(|progress| progress.barrier).max().unwrap_or(0));
         let executed = all.into_iter().map(|(id, progress)| (id, progress.executed));
         let behind = BTreeMap::from_iter(executed.filter(|(_, executed)| *executed < goal));

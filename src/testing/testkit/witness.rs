@@ -22,9 +22,9 @@ use std::time::Duration;
 /// which the protocol compares states itself.
 const KEPT_STATES: usize = 128;
 
-/// How long to wait for an answer from a `Witness`, which records a replica's recent states, in
-/// another process. The timeout is generous, because the witness may have to hash large states on a
-/// busy machine.
+/// How long to wait for an answer from a `Witness` (the recorder of a replica's recent states) that
+/// runs in another process. The timeout is generous, because the witness might have to hash large
+/// states on a busy machine.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PROGRESS: &str = "/witness/progress";
@@ -41,8 +41,9 @@ struct Seen {
     /// The recent states, by sequence number. Some numbers are missing, because one step of the
     /// replica may execute several batches.
     recent: BTreeMap<u64, State>,
-    /// The states whose digests were reported last. If the digests differ, we will be asked which
-    /// keys differ, and by then a busy replica may have dropped those states from `recent`.
+    /// The states whose digests we last reported for the check at the end of a test. If replicas
+    /// disagree on a digest, that check will ask which keys differ, and by then a busy replica
+    /// might have dropped the state from `recent`.
     reported: BTreeMap<u64, State>,
 }
 

@@ -134,9 +134,10 @@ impl<'a, 'tree> Draft<'a, 'tree> {
         Ok(self.registry.set_policy(&protection)?)
     }
 
-    /// Whether a new party with this name would inherit the clients or policy rights of another, or
-    /// be mistaken for another in output. We also search owners and policies, because a cluster
-    /// that was restored from a backup has no other record of the old cluster's parties.
+    /// Whether a name is taken. A new party with a taken name would inherit the clients or policy
+    /// rights of an earlier party, or be confused with another name in output. We also search
+    /// owners and policies, because a cluster that was restored from a backup has no other record
+    /// of the old cluster's parties.
     fn is_name_used(&self, name: &Name) -> bool {
         entries::was_admin(&self.registry, name)
             || name.as_str() == Owner::Nobody.to_string()
@@ -193,10 +194,10 @@ impl<'a, 'tree> Draft<'a, 'tree> {
             ClientChange::Rotate { request, overlap } => {
                 self.require_owner(request)?;
                 let (client, record) = self.find(&request.name)?;
-                // We accept a key rotation only in a proposal that needs no approval but the
-                // owner's, and so takes effect at once. A proposal that waited for approvals could
-                // be executed after a newer rotation, and would then replace the newer keys with
-                // older ones.
+                // We accept a key rotation only if its proposal needs just the owner's approval,
+                // and therefore takes effect at once. A proposal that waited for approvals could be
+                // executed after a newer rotation, and would then replace the newer keys with older
+                // ones.
                 let waits = !self.proposal.is_some_and(ChangeProposal::is_owners_decision);
                 ensure(record.owner == request.owner && !waits, CommandRefusal::NotOwner)?;
                 self.keyed.push(client);

@@ -56,8 +56,8 @@ fn is_true(
         | Change::Admit { replaces: Some(replica), .. }
         | Change::AddParty { replaces: Some(replica), .. } => plan.find(replica.id)? == *replica,
         Change::SetParameters { from, .. } => plan.parameters() == *from,
-        // The old policy that the proposal states decides whose consent is needed, so a false
-        // statement could bypass that consent.
+        // We derive whose consent the proposal needs from `from`, the policy that it claims to
+        // replace. A false claim could therefore bypass that consent.
         Change::SetPolicy { prefix, from, .. } => registry.policy(prefix) == *from,
         Change::Client(ClientChange::SetRights { name, from, .. }) => {
             let record = find_client(registry, name)?;

@@ -91,8 +91,7 @@ fn author_entry(name: &Name) -> String {
     format!("governance/author/{name}")
 }
 
-/// What the state records about each administrator's proposals: the next serial number, and the
-/// state of the rate limit.
+/// An administrator's next serial number for proposals, and the state of its rate limit.
 #[derive(Encode, Decode)]
 pub(super) struct Author {
     pub(super) next_serial: u64,
@@ -165,8 +164,8 @@ pub(super) fn keep_change(registry: &mut Registry<'_>, record: &ChangeRecord) {
     store(registry, CHANGES, &(kept + 1));
 }
 
-/// Returns the recent changes that the state still has and whose number is above `number`, in
-/// order.
+/// Returns the changes with a number above `number`, in order. The state keeps only the most recent
+/// changes, so older ones are missing.
 pub fn changes_after(state: &State, number: u64) -> Vec<ChangeRecord> {
     let mut kept: Vec<ChangeRecord> = (0..KEPT_CHANGES)
         .filter_map(|slot| state.system(change_entry(slot).as_bytes()))

@@ -64,8 +64,8 @@ fn find_proposal(
     time: Timestamp,
 ) -> Option<StoredProposal> {
     // The state keeps a proposer's latest proposals in a ring buffer, indexed by serial number. If
-    // the proposer has skipped serial numbers, a proposal that is too old to be kept may not have
-    // been overwritten. We treat such a proposal as gone all the same.
+    // the proposer has skipped serial numbers, an old proposal can survive in a slot that was never
+    // overwritten. We treat it as gone all the same.
     let next_serial = Author::load(entries, &id.proposer).next_serial;
     if id.serial < next_serial.saturating_sub(KEPT_PROPOSALS) {
         return None;
@@ -219,10 +219,10 @@ impl Governance<'_, '_> {
             let recorded: Vec<_> =
                 signed.votes.into_iter().filter(|vote| stored.signed.record(*vote)).collect();
             let approvers = stored.signed.voters(AdminVerdict::Approve);
-            // A proposal that had enough approvals but could not be applied may be retried. Votes
-            // are public, so anybody could resubmit them and choose when it takes effect. To
-            // prevent that, old votes cause a retry only if an approver's own client sends them,
-            // signing with its current key (GV-4).
+            // If a proposal had enough approvals but could not be applied, resubmitting its votes
+            // retries it. Votes are public, however, so anybody could do that and choose when the
+            // proposal takes effect. We therefore retry only if the sender is an approver's own
+            // client, and signs with its current key (GV-4).
             let is_retry = repeats_enough
                 && submitter.is_party_client()
                 && submitter.is_current_key(&key)

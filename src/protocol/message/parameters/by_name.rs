@@ -125,8 +125,8 @@ impl Parameters {
         self.added_after(version) == AddedParameters::default()
     }
 
-    /// Returns the slots for added parameters, after zeroing those that this release knows to exist
-    /// in `version`. Any value that remains belongs to a later version.
+    /// Returns only the parameters that were added after `version`. It takes the slots reserved for
+    /// added parameters, and zeroes each slot whose parameter already exists in `version`.
     fn added_after(self, version: u16) -> AddedParameters {
         let mut others = self;
         for parameter in Parameter::of_version(version) {

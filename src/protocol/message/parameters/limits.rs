@@ -19,8 +19,8 @@ const MAX_NEW_VIEW_BYTES: u64 = (wire::MAX_BYTES as u64 - (64 << 10)) / 2;
 /// Approximate size of a part of the state in bytes. A single large value may exceed it.
 pub const PART_BYTES: u64 = 256 << 10;
 
-/// An allowance for all the small fields of a message, which is added to the size of its largest
-/// field.
+/// An allowance for all the small fields of a message. We bound a message's size by adding this
+/// allowance to the size of its largest field.
 const SLACK_BYTES: u64 = 64 << 10;
 
 /// Bytes of an encoded replica ID.

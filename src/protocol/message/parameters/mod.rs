@@ -1,5 +1,6 @@
-//! The parameters of a cluster. Each is declared once, here: the cluster file with its comments,
-//! `NAME=VALUE`, proposals and receipts all follow from [`Parameter::all`].
+//! The parameters of a cluster. Each is declared once, in this file. The cluster file with its
+//! comments, the parser for `NAME=VALUE`, proposals and receipts all take the list from
+//! [`Parameter::all`].
 
 mod by_name;
 mod limits;

@@ -7,7 +7,8 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::Instant;
 use quorate_message::{ActiveEpoch, NextKey, PeerMessage, Signed, Verified};
 
-/// What this replica remembers about the announcements of its key.
+/// The retry timer for announcing this replica's next voting key, and any sign that someone else
+/// has announced a key in its name.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Announcements {
     /// The earliest time at which this replica sends its announcement again.
@@ -18,8 +19,9 @@ pub(crate) struct Announcements {
 }
 
 impl Epochs {
-    /// If this replica must announce a new voting key now, returns the key that is currently
-    /// planned for it in the next epoch, which the announcement replaces (EP-3, EP-20).
+    /// Returns the voting key that the replicated state currently lists for this replica in the
+    /// next epoch, and that an announcement would replace. Returns `None` if this replica need not
+    /// announce a new key now (EP-3, EP-20).
     fn key_to_replace(&self, replica: &Observation<'_>) -> Option<PublicKey> {
         // An announcement names the key that it replaces, so that no peer can replay an old one.
         // While we fetch a state, we do not know that key.
@@ -32,9 +34,9 @@ impl Epochs {
             return None;
         }
         let is_owed = if replica.awaits_next_epoch {
-            // A joining replica announces its key only after it has saved a state, which takes
-            // long. The reason is that its announcement ends the epoch, and the next epoch may need
-            // its vote immediately, which it cannot cast without a state.
+            // A joining replica announces its key only once it has saved a state, which can take a
+            // long time. Its announcement ends the epoch, and the next epoch might need its vote
+            // immediately, but a replica cannot vote without a saved state.
             replica.epoch.committee().has(replica.id) || replica.states.has_any_state_saved()
         } else {
             // Announcements have to be ordered, and an idle cluster should stay idle. So we
@@ -96,9 +98,9 @@ impl Epochs {
         plan.key_of(replica.id).filter(|key| *key != self.voting_keys.next_key())
     }
 
-    /// Remembers the voting key that a new epoch lists for this replica. The caller has found that
-    /// this replica lacks the key's secret although it had its previous key, so we assume that
-    /// someone else has announced it.
+    /// Records that someone else has announced the voting key that a new epoch lists for this
+    /// replica. The caller concludes this when the replica lacks the secret of the new key,
+    /// although it still had its previous key and so has not lost its disk.
     pub(super) fn note_foreign_key(&mut self, epoch: &ActiveEpoch) {
         let identity = self.voting_keys.identity();
         if let Some(own) = epoch.member(self.id).filter(|member| member.identity == identity) {

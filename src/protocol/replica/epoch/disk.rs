@@ -21,7 +21,7 @@ pub struct RawDisk {
     pub keys: Option<StoredKeys>,
     /// The epoch proofs, from the first on.
     pub epoch_proofs: Vec<EpochProof>,
-    /// The saved states, beginning with the one from which the log's batches can be replayed.
+    /// The saved states by sequence number. The log's batches can be replayed on the first of them.
     pub states: BTreeMap<Seq, Tree>,
 }
 
@@ -83,10 +83,12 @@ impl DiskContents {
         Ok(DiskContents { epoch, records, keys, epoch_proofs, states, base: None })
     }
 
-    /// In a cluster that was restored from a snapshot, returns the description of that snapshot if
-    /// the caller must load the snapshot's state (the base). The base is needed if the disk has no
-    /// saved state to continue from (RS-6). It is also needed if no checkpoint is certified yet:
-    /// the saved state may then be wrong, so we compute it again from the base (CP-10).
+    /// Returns the description of the snapshot from which this cluster was restored, if the caller
+    /// must load that snapshot's state (the base). The base is needed in two cases:
+    ///
+    /// - The disk has no saved state to continue from (RS-6).
+    /// - No checkpoint is certified yet. The saved state might then be wrong, so we compute it
+    ///   again from the base (CP-10).
     pub fn wanted_base(&self) -> Option<&Origin> {
         let is_certificate = |record: &VerifiedRecord| {
             matches!(record, VerifiedRecord::Agreement(quorate_pbft::Record::Stable(_), _))
@@ -120,7 +122,7 @@ pub enum StartError {
          {RECOVER}"
     )]
     EpochProofs(Reject),
-    /// The disk and the cluster file prove different ends of one epoch.
+    /// The disk and the cluster file have conflicting proofs of how the same epoch ended.
     #[error(
         "the cluster file and the data directory prove different epochs: a quorum of earlier replicas \
          has signed two histories. Keep both, and compare the cluster file with those of the other parties"

@@ -31,9 +31,12 @@ pub enum DiskError {
 }
 
 impl DiskSnapshot {
-    /// Takes the latest state that the log or an epoch proof certifies, all decided batches, and
-    /// for each other sequence number above that state the prepared batch of the highest view
-    /// (VC-5).
+    /// Builds a snapshot from the contents of a disk. The snapshot contains:
+    ///
+    /// - the latest state that the log or an epoch proof certifies;
+    /// - all decided batches;
+    /// - for each undecided sequence number above that state, the batch that was prepared in the
+    ///   highest view (VC-5).
     ///
     /// `log` holds the records that a restart would read, and `archive` the older records that are
     /// still on disk. `foreign_proofs` are the epoch proofs from another replica's disk, which may
@@ -111,8 +114,9 @@ impl DiskSnapshot {
         self.epoch_proofs.len()
     }
 
-    /// Whether the saved state and the decided batches do not reach the latest certified
-    /// checkpoint. Either data has been lost, or the replica was still fetching that state (EP-8).
+    /// Whether the snapshot falls short of the latest certified checkpoint, even if its decided
+    /// batches are executed on its state. In that case, either data has been lost, or the replica
+    /// was still fetching that state (EP-8).
     pub fn lacks_state(&self) -> bool {
         let is_decided =
             |seq| matches!(self.batches.get(&Seq(seq)), Some(LedgerRecord::Decided(..)));

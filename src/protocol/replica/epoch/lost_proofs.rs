@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 /// A chain of epoch proofs that is being rebuilt, from the first epoch up to the epoch of the log.
 ///
-/// A forged chain is only detected at its last proof, because the log has only the digest of its
-/// own epoch's first state to compare with. So the caller must extend a separate clone for each
-/// source, or one lying source would spoil the chain for all.
+/// The log records only the digest of its own epoch's first state, so a forged chain is detected
+/// only at its last proof. The caller must therefore keep a separate clone of the chain for each
+/// source of proofs. Otherwise one lying source would spoil the proofs from all others.
 #[derive(Clone)]
 pub struct LostProofs {
     chain: Vec<EpochProof>,

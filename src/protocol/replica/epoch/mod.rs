@@ -46,8 +46,9 @@
 //!    certificate is an **epoch proof**, which convinces anybody who knows the old members
 //!    ([`begin_due_epoch`]).
 //! 4. Each replica begins the new epoch without any votes, and erases its old voting key
-//!    ([`begin_epoch`]). So a replica that is broken into later cannot help to forge the past. Only
-//!    one that announced no key, e.g. because it was down, keeps its old one for another epoch.
+//!    ([`begin_epoch`]). So a replica that is broken into later cannot help to forge the past. The
+//!    exception is a replica that announced no new key, e.g. because it was down: it keeps its old
+//!    key for another epoch.
 //!
 //! # Invariants
 //!
@@ -109,8 +110,9 @@ pub enum Participation {
         answered: BTreeSet<ReplicaId>,
         /// When the query is repeated.
         retry_at: Instant,
-        /// The peers to which this replica has repeated its query on receiving theirs. They may
-        /// have dropped the first one while they were still in the previous epoch.
+        /// The peers to which we have sent our query a second time, prompted by a query of their
+        /// own. They might have dropped our first query because they were still in the previous
+        /// epoch.
         asked_again: BTreeSet<ReplicaId>,
     },
     /// The replica lacks the voting key that the epoch lists: it lost its disk, or is about to
@@ -217,9 +219,10 @@ impl Epochs {
         // break-in cannot forge votes of past epochs (EP-2).
         out.store_keys(self.voting_keys.stored(epoch.number()));
 
-        // A replica that was restored from an old copy of its disk can follow the epoch proofs into
-        // this epoch with the right key, although it has voted here before. So in each new epoch,
-        // as after a restart, we ask the peers for our latest votes before we cast any (ST-4).
+        // A replica might have voted in this epoch already, and then been restored from an older
+        // copy of its disk. It would enter the epoch a second time, with the right key but no
+        // record of those votes. So in each new epoch, as after a restart, we ask the peers for our
+        // latest votes before we cast any (ST-4).
         self.start_nonce = derive_nonce(self.start_nonce, epoch.number());
         self.begin_start_query(now, out);
         Agreement::new(self.agreement_options(epoch, settings))
@@ -265,8 +268,9 @@ impl Epochs {
 
     /// Whether this replica has been removed from the cluster, and may shut down.
     ///
-    /// It stays until a quorum of the new members has signed a checkpoint. Before that, they may
-    /// still need the state or the epoch proof from it (EP-13).
+    /// A removed replica keeps running until a quorum of the new members has signed a checkpoint.
+    /// Until then, the new members might still need to fetch the state or the epoch proof from it
+    /// (EP-13).
     pub(crate) fn is_removed(&self, replica: &Observation<'_>) -> bool {
         let identity = self.voting_keys.identity();
         let mut former = replica.epoch.former_members().iter();

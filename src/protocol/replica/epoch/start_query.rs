@@ -88,9 +88,9 @@ impl Epochs {
         is_first
     }
 
-    /// Lets this replica vote once a quorum has answered its query for lost votes, and it can
-    /// rebuild the state of the stable checkpoint from its own disk. Returns whether this replica
-    /// begins to vote now.
+    /// Lets this replica vote once two conditions hold: a quorum has answered its query for lost
+    /// votes, and the replica can rebuild the state of the stable checkpoint from its own disk.
+    /// Returns whether the replica begins to vote now.
     pub(crate) fn try_end_start(&mut self, replica: &Observation<'_>, out: &mut Effects) -> bool {
         let Participation::Starting { answered, .. } = &self.participation else { return false };
         if answered.len() < replica.epoch.committee().quorum() {

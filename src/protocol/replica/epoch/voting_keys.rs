@@ -87,10 +87,10 @@ impl VotingKeys {
     /// Moves on to a new epoch, in which `listed` is this replica's voting key. See
     /// [`VotingKeys::adopt_listed_key`].
     pub(super) fn begin_epoch(&mut self, listed: Option<PublicKey>) {
-        // If the new epoch does not list the key that we had prepared, we discard that key instead
-        // of keeping it for a later epoch. Otherwise an old copy of our disk would hold the key of
-        // that later epoch but none of our votes in it, and a replica that was restored from that
-        // copy could contradict those votes.
+        // If the new epoch does not list the key that we generated for it, we discard that key.
+        // Suppose that we kept it for a later epoch instead. A backup of our disk from today would
+        // then hold the key for that later epoch, but none of our votes in it. A replica restored
+        // from that backup could contradict those votes.
         if listed != Some(self.next_key) {
             self.replace_next();
         }

@@ -12,16 +12,16 @@ use quorate_message::Parameters;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-/// A batch is proposed without delay once it has as many items as half the number of clients that
-/// are expected to send a request soon, clamped to this range. Half is enough, because the other
-/// clients can fill the next batch while this one is being agreed on.
+/// The lower and upper limit on the number of items at which a batch is proposed without delay.
+/// Within these limits, we wait for half as many items as there are clients that we expect to send
+/// a request soon. The other half can fill the next batch while this one is being agreed on.
 const ENOUGH_ITEMS: RangeInclusive<usize> = 64..=256;
 
 /// A batch with this many bytes is proposed without delay.
 const ENOUGH_BYTES: usize = 64 << 10;
 
-/// If the replicas are far apart, the primary may have more small batches in progress: one for each
-/// interval of this length in the time that agreement takes.
+/// If the replicas are far apart, the primary is allowed more small batches in progress. We divide
+/// the time that agreement takes by this interval: for example, 50 ms allow ten batches.
 const SMALL_BATCH_INTERVAL: Span = Span::milliseconds(5);
 
 /// Maximum items in a batch, and maximum bytes of all items together.
@@ -36,7 +36,8 @@ pub(super) fn batch_limits(parameters: &Parameters) -> (usize, usize) {
 /// The state of the batching delay at the primary.
 #[derive(Default)]
 pub(super) struct BatchingDelay {
-    /// Clients that were served by the last executed batch, or had requests in the pool then.
+    /// The number of clients that we expect to send a request soon. It counts the clients that the
+    /// last executed batch served, and those that had requests in the pool at that time.
     expected_clients: usize,
     /// When the current delay began.
     since: Option<Instant>,
@@ -48,8 +49,8 @@ pub(super) struct BatchingDelay {
 impl BatchingDelay {
     /// Counts the clients that will probably send a request soon, after a batch was executed.
     ///
-    /// These are the clients that the batch has just served, and the senders that have an item in
-    /// the pool, unless the primary is holding them back for exceeding a limit.
+    /// We count the clients that the batch has just served, and the senders that have an item in
+    /// the pool. Senders that the primary is holding back for exceeding a limit are left out.
     pub(super) fn count_expected_clients(&mut self, executed: &[ExecutedItem], pool: &Pool) {
         let served: BTreeSet<Requester> =
             executed.iter().map(|item| requester_of(item.key)).collect();
@@ -123,9 +124,10 @@ impl BatchingDelay {
     /// if the replicas are far apart.
     fn allows_small_batch(&self, seq: Seq, pool: &Pool, replica: &Observation<'_>) -> bool {
         let for_distance = self.min_agreement.map_or(0, |time| time.0 / SMALL_BATCH_INTERVAL.0);
-        // While a busy client is held back by its limit on work in progress, we allow one more
-        // small batch. Otherwise small requests would wait for that client's current work, then
-        // share a batch with its next load, and so wait for both.
+        // We allow one more small batch while a busy client is held back by its limit on work in
+        // progress. Without the extra batch, the small requests of other clients would wait twice:
+        // first for the busy client's current batch, and then for its next requests, with which
+        // they would share a batch.
         let beside_window = u64::from(pool.has_full_window());
         let allowed =
             replica.settings.eager_batches.max(for_distance).saturating_add(beside_window);

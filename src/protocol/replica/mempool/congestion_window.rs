@@ -42,10 +42,10 @@ impl CongestionWindow {
     pub(super) fn on_executed(&mut self, executed: Seq, now: Instant) {
         while let Some((_, at, bytes)) = self.proposed.front().filter(|(seq, ..)| *seq <= executed)
         {
-            // A link may carry a short burst much faster than sustained traffic. The new window is
-            // the number of bytes that the measured rate would carry in the target time. So that a
-            // burst cannot inflate it, we count at least half of the target time, which limits it
-            // to twice the bytes that were in progress.
+            // The new window is the number of bytes that the measured rate would carry in the
+            // target time. But a link can carry a short burst much faster than sustained traffic,
+            // which would inflate the window. So we treat each batch as having taken at least half
+            // of the target time. The result is then at most twice the bytes that were in progress.
             let taken = now.since(*at).max(TARGET.halved());
             let fitting = bytes.saturating_mul(TARGET.0) / taken.0;
             self.measured = if taken > TARGET { fitting } else { fitting.max(self.measured) };

@@ -1,4 +1,4 @@
-//! How much work a request will probably be, before it is executed (SC-3).
+//! Estimates the cost of a request before it is executed (SC-3).
 //!
 //! For plain puts, the work follows from the request's size. But a short transaction may sort a
 //! thousand values, and only its execution shows that. So we expect the next operations in a

@@ -85,8 +85,8 @@ impl Mempool {
 
     // Events.
 
-    /// Adds a verified item. Returns false if the item is already in the pool, or if `room`, the
-    /// quota in its queue that it would count against, is full.
+    /// Adds a verified item. The item counts against `room`, which is one of the quotas of its
+    /// queue. Returns false if that quota is full, or if the item is already in the pool.
     pub(crate) fn add(&mut self, item: BatchItem, room: Room, replica: &Observation<'_>) -> bool {
         let requester = requester_of(item.key());
         let max_requests = max_requests(&replica.epoch.parameters);
@@ -95,19 +95,20 @@ impl Mempool {
         is_added
     }
 
-    /// A correct primary does not propose the requests of a client that has exceeded its rate
-    /// limit, and so is in debt (SC-4). Backups must not blame it for that delay, so they time
-    /// those requests only from the moment at which the primary may propose them again.
+    /// Pauses the timers for a client's requests while the client is over its rate limit ("in
+    /// debt"). A correct primary does not propose such requests (SC-4), and backups must not blame
+    /// it for that delay. So they time the requests only from when the primary is allowed to
+    /// propose them again.
     fn pause_timers_for_debt(&mut self, requester: Requester, replica: &Observation<'_>) {
         if let Some(end) = end_of_debt_hold(requester, self.executed_at, replica) {
             self.pool.delay_timers(requester, end);
         }
     }
 
-    /// Re-evaluates the clients' limits, because the new state may have changed who is over them.
-    /// All queues that the primary was holding back are released, and the scheduler checks them
-    /// again when it picks a batch. Requests of clients that exceed their rate limit do not count
-    /// as waiting for the primary until it may propose them.
+    /// Re-evaluates which clients are over their limits, after the replicated state has changed. We
+    /// release all queues that the primary was holding back, since the scheduler checks them again
+    /// when it picks a batch. For clients that are still over their rate limit, we pause the timers
+    /// by which a backup would blame the primary.
     fn on_new_state(&mut self, replica: &Observation<'_>) {
         self.executed_at = replica.now;
         self.pool.end_all_holds();
@@ -171,9 +172,9 @@ impl Mempool {
         self.schedule_offer(replica);
     }
 
-    /// Removes the requests of a session in which no operation can be executed any more. `through`
-    /// is the highest request number that may have just been executed, so later requests need no
-    /// check.
+    /// Removes a session's finished requests: those that have no operation left to execute.
+    /// `through` is the highest request number that may have just been executed, so later requests
+    /// need no check.
     fn remove_settled(
         &mut self,
         (client, session): (ClientId, SessionId),
@@ -187,9 +188,9 @@ impl Mempool {
 
     /// Removes the items that are already executed or invalid according to a fetched state.
     ///
-    /// A request may have been refused in a batch that the state transfer has skipped, and must
-    /// then be proposed again. So only the items of batches after the fetched state still count as
-    /// proposed.
+    /// The remaining requests are marked as unproposed, unless they are in a batch after the
+    /// fetched state. The reason is that a batch which the state transfer skipped might have
+    /// refused a request, and that request must be proposed again.
     pub(crate) fn on_state_fetched(&mut self, replica: &Observation<'_>) {
         for client in self.pool.clients() {
             for session in self.pool.sessions_of(client) {
@@ -232,7 +233,8 @@ impl Mempool {
 
     // Batching, as the primary (NC-3).
 
-    /// The bytes of unexecuted batches above which the primary proposes no further one.
+    /// The congestion window: once its unexecuted batches hold this many bytes, the primary stops
+    /// proposing.
     pub(crate) fn congestion_window(&self, parameters: &Parameters) -> u64 {
         self.congestion_window.bytes(parameters)
     }

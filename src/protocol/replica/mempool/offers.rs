@@ -107,10 +107,10 @@ impl Mempool {
         replica: &Observation<'_>,
     ) -> Vec<ItemKey> {
         let is_wanted = |(key, is_open): &&(ItemKey, bool)| {
-            // `is_open` says that the request's first operation can still be executed according to
-            // the backup's state. If our state says otherwise, the backup is only behind, so we
-            // skip the request. Once the backup has caught up, it will offer the request again if
-            // any operation remains.
+            // `is_open` is the backup's claim that the request's first operation can still be
+            // executed. If our state shows that it cannot, the backup is merely behind, so we do
+            // not fetch the request. Once the backup has caught up, it will offer the request again
+            // if any of its operations are left to execute.
             self.pool.has_room(*key, Room::Of(from), max_requests(&replica.epoch.parameters))
                 && (!is_open || is_first_open(*key, replica))
         };

@@ -5,9 +5,10 @@
 //!
 //! Each client has two queues, or *lanes*: one for small control requests, and one for data. All
 //! its sessions share them, and they are limited in count and in bytes (LI-6). Requests that do not
-//! fit are dropped, and the client repeats them. At the primary, each backup has its own quota, or
-//! *room*, in each queue, as large as the whole queue at that backup. So no client can fill a queue
-//! to keep out an item that a backup waits for (NC-2).
+//! fit are dropped, and the client repeats them. At the primary, each queue has a separate quota,
+//! or *room*, for the items from each backup. That quota is as large as the backup's own queue. So
+//! a client cannot fill the primary's queue to keep out an item that a backup is waiting for
+//! (NC-2).
 
 use super::estimates::RequestSize;
 use quorate_core::crypto::PublicKey;
@@ -53,7 +54,7 @@ impl Requester {
     }
 }
 
-/// Until when the primary proposes nothing from a queue.
+/// A hold on a queue: the primary proposes none of the queue's items until the hold ends.
 #[derive(Clone, Copy)]
 pub(super) enum Hold {
     /// Until the next batch has been executed, because the client or its party (the organisation
@@ -118,8 +119,8 @@ struct Queue {
     bytes: usize,
     unproposed_bytes: usize,
     proposed_operations: u64,
-    /// Waiting times in this queue count from this time at the earliest, because until then the
-    /// primary may hold the client back for exceeding its rate limit (SC-4).
+    /// The earliest time from which we count this queue's items as waiting for the primary. Before
+    /// then, the client is over its rate limit, so the primary is allowed to hold it back (SC-4).
     timers_from: Instant,
 }
 
@@ -269,9 +270,10 @@ impl Pool {
         self.queues.get(&requester)?.unproposed.values().next().copied()
     }
 
-    /// Serves a client's sessions round-robin: finds the first session from `place` on that has an
-    /// unproposed request, wrapping around after the last one, and returns its request with the
-    /// lowest number. Returns `None` if the primary must not propose from this queue for now.
+    /// Serves a client's sessions round-robin. We search the sessions from `place` on, wrapping
+    /// around after the last one, until we find a session with unproposed requests. The result is
+    /// its unproposed request with the lowest number. Returns `None` if the primary must not
+    /// propose from this queue for now.
     pub(super) fn next_in_round(
         &self,
         client: ClientId,
@@ -463,10 +465,12 @@ impl Pool {
         }
     }
 
-    /// Removes those requests of a session in which no operation can be executed any more (is
-    /// open). The client has acknowledged the request numbers up to `acknowledged`, and those up to
-    /// `through` may just have been executed. Requests that begin above both are unaffected, and
-    /// are not checked.
+    /// Removes a session's finished requests. A request is finished if none of its operations can
+    /// be executed any more, which `is_open` tells for each operation's number.
+    ///
+    /// The client has acknowledged the numbers up to `acknowledged`, and the numbers up to
+    /// `through` might just have been executed. A request that begins above both cannot have been
+    /// affected, so we don't check it.
     pub(super) fn remove_settled(
         &mut self,
         (client, session): (ClientId, SessionId),
@@ -828,9 +832,10 @@ mod tests {
         assert_eq!(pool.oldest(), None);
     }
 
-    /// Requests with the same numbers must not displace each other. A version that the client has
-    /// signed again may be executed although the first was refused. And anybody can sign a request
-    /// in a client's name, because a valid signature does not show that the key is the client's.
+    /// Requests with the same numbers must not displace each other. For one thing, a client can
+    /// sign a refused request again, and the second version might be executed. For another, anybody
+    /// can sign a request in a client's name, because a valid signature does not show that the key
+    /// belongs to that client.
     #[test]
     fn each_signed_request_has_its_own_entry() {
         let changes: [fn(&mut Request); 4] = [

@@ -35,9 +35,9 @@ use quorate_message::batch::{ItemKey, Lane, RequestKey};
 use quorate_state::work::Work;
 use std::collections::BTreeMap;
 
-/// The work that a party (an organisation with its clients) may have proposed but not executed is
-/// limited, and we call that limit its window. This is the smallest window, which applies if the
-/// network latency is low. It amounts to about 130 small puts, or 650 KB.
+/// Each party (an organisation with its clients) has a window: a limit on the work of its requests
+/// that are proposed but not executed yet. This is the minimum window, which applies if the network
+/// latency is low. It amounts to about 130 small puts, or 650 KB.
 const MIN_WINDOW: Work = Work::of_time(Span::milliseconds(4));
 
 /// If the replicas are far apart, the work that a party may have in progress (its window) is the
@@ -45,9 +45,9 @@ const MIN_WINDOW: Work = Work::of_time(Span::milliseconds(4));
 /// work in progress mostly waits for the network, and delays nobody.
 const AGREEMENT_PER_WINDOW: u64 = 4;
 
-/// The work that a party may have in progress beyond its window while no other party is active. It
-/// is enough to keep the replicas busy, but still bounds the wait of another party's client that
-/// becomes active again.
+/// The work that a party may have in progress beyond its window while no other party is active. The
+/// amount is enough to keep the replicas busy. It is limited so that, when another party becomes
+/// active, its first request does not wait behind too much work.
 const EXTRA_WHEN_ALONE: Work = Work::of_time(Span::milliseconds(30));
 
 /// After a request, its sender counts as active for `MIN_ACTIVE_TIME`, or for `ACTIVE_AGREEMENTS`
@@ -59,9 +59,9 @@ const ACTIVE_AGREEMENTS: u64 = 4;
 /// a party with tiny requests would get almost no share next to many parties with large ones.
 const TURN: Work = Work::of_time(Span::milliseconds(1));
 
-/// For how long a rate-limited client may have only one request in progress after one of its
-/// requests turned out to be a replay of executed operations. Replays do not count against the rate
-/// limit, so the client could otherwise get any number of them ordered.
+/// After a rate-limited client has replayed a request that was already executed, we allow it only
+/// one request in progress for this long. Replays do not count against the rate limit, so the
+/// client could otherwise get any number of them ordered.
 const CAUTION: Span = Span::seconds(2);
 
 /// A batch is full once it has this many operations. We chose this value so that a batch of plain
@@ -69,7 +69,8 @@ const CAUTION: Span = Span::seconds(2);
 /// (NC-9).
 const ENOUGH_OPERATIONS: u64 = 4_096;
 
-/// What the primary remembers between its batches, also across views.
+/// The primary's round-robin positions, and its record of who was recently active. Both are kept
+/// from batch to batch, and across views.
 #[derive(Default)]
 pub(super) struct Scheduler {
     turn: Turn<Contender>,
@@ -97,7 +98,7 @@ struct ClientTurns {
     distrusted_until: Instant,
 }
 
-/// What the choice of one batch depends on, besides the pool.
+/// The measurements and limits that the scheduler needs to pick one batch from the pool.
 pub(super) struct Conditions<'a> {
     pub(super) replica: &'a Observation<'a>,
     pub(super) estimates: &'a Estimates,
@@ -265,9 +266,9 @@ impl Scheduler {
             {
                 return Some(ItemKey::Request(request));
             }
-            // We hold back both of the client's queues. Otherwise a stream of lease renewals in the
-            // control queue could starve a large request that may only be proposed when the client
-            // has nothing else in progress.
+            // We hold back both of the client's queues. A large data request might have to wait
+            // until the client has nothing else in progress. If we kept proposing from the control
+            // queue, a stream of lease renewals could starve that request.
             for queue in queues {
                 pool.hold_back(queue, Hold::ForProgress);
             }
@@ -298,9 +299,9 @@ impl Scheduler {
         }
     }
 
-    /// Updates the scheduler after a batch was executed: notes which clients are active or have
-    /// sent replays, and gives the next turn to a request that execution has skipped because the
-    /// batch had reached its limit on work.
+    /// Updates the scheduler after a batch was executed, by noting which clients are active or have
+    /// sent replays. If the batch reached its limit on work, execution has skipped the remaining
+    /// requests, and the first of them gets the next turn.
     pub(super) fn on_executed(&mut self, items: &[ExecutedItem], replica: &Observation<'_>) {
         // In reverse, so that the first skipped request gets the next turn.
         for item in items.iter().rev() {
@@ -356,9 +357,9 @@ impl ClientTurns {
             return true;
         }
 
-        // A request counts against its client's rate limit only when it is executed, and a replay
-        // never does. So we limit what a rate-limited client has in progress, or it could get far
-        // more ordered than its rate allows (SC-4).
+        // A request is charged to its client's rate limit only when it is executed, and a replayed
+        // request is never charged. So we also limit the bytes that a rate-limited client has in
+        // progress. Otherwise the client could get far more ordered than its rate allows (SC-4).
         let Some(debt) = conditions.replica.executor.debt_if_limited(request.client) else {
             return true;
         };

@@ -21,9 +21,9 @@ impl Replica {
             Output::WrongValue => {
                 self.out.notice(Notice::WrongValue(self.stable()));
 
-                // The wrong value may also be in an old state that we keep for somebody who
-                // downloads it, or in our own running state transfer, which reuses parts of our
-                // state. So we end those downloads and the transfer.
+                // The wrong value might have spread to two other places: the old states that we
+                // keep for downloads by others, and our own running state transfer, which reuses
+                // parts of our state. So we end those downloads and the transfer.
                 self.sync.lent_states.end_all();
                 self.sync.lent_states.free_returned_states(observe!(self), &mut self.out);
                 self.sync.abandon_transfer(&mut self.out);
@@ -63,9 +63,9 @@ impl Replica {
         let seq = certificate.seq();
         self.out.notice(Notice::Stable(seq, certificate.digest()));
 
-        // If we have executed the whole window of sequence numbers, the primary could not propose
-        // until this checkpoint moved the window, so the watchdog must not count that time against
-        // it (VC-3).
+        // If we have executed the whole window of sequence numbers, the primary has been unable to
+        // propose while it waited for this checkpoint to move the window. We report progress, so
+        // that the watchdog does not take that pause for a failure of the primary (VC-3).
         if self.executed() >= self.agreement.window_end() {
             self.watchdog.on_progress(self.now.instant);
         }
@@ -86,7 +86,7 @@ impl Replica {
         let own = limit - limit / 6 * u64::from(self.id.0 % 4);
 
         // At the end of an epoch, clients have to wait until its last state is saved. So we save
-        // more often as the end approaches, which leaves little to write at that point.
+        // more often as the end approaches, which leaves little for that last save to write.
         if observe!(self).needs_empty_batches() { own.min(SMALL_EFFORT) } else { own }
     }
 
@@ -101,10 +101,11 @@ impl Replica {
     }
 
     fn save(&mut self, save: Save) {
-        // The host may delete the earlier saved states only if the log has the certificate of this
-        // one, since an uncertified state may be wrong. Being stable does not imply that: the
-        // checkpoint at which an epoch begins is stable before its certificate for the new epoch
-        // has been logged (EP-7). So we look at the certificate itself.
+        // The host is allowed to delete the earlier saved states only if the log has the
+        // certificate of this state, since an uncertified state might be wrong. It is not enough to
+        // check that the checkpoint is stable, because an epoch's first checkpoint is stable before
+        // its certificate for the new epoch has been logged (EP-7). So we look at the certificate
+        // itself.
         let logged = self.stable_certificate().map(|certificate| certificate.digest());
         let is_stable = !save.is_fetched && logged == Some(save.digest);
         self.out.save(Save { is_stable, ..save });

@@ -1,4 +1,4 @@
-//! What the log keeps when its older records are deleted (CP-2).
+//! Log compaction: which records are kept when the older part of the log is deleted (CP-2).
 //!
 //! Records about one number, such as votes, are obsolete once a stable checkpoint covers that
 //! number. The others say which epoch and view this replica is in. A restart needs them

@@ -8,7 +8,7 @@
 //! | Keep the batches that the agreement needs. | `batches` |
 //! | Execute in order, and take only a certified state. | `execution` |
 //! | Vote for a state, and make it stable, only when it is durable. | `checkpoints`, for `states/` |
-//! | Compact the log only behind its head. | `compaction` |
+//! | Compact the log only after copying the records that are still needed. | `compaction` |
 //!
 //! Two files only matter for progress. `proposals` holds the proposals that are not accepted yet,
 //! and the times at which the others were accepted. `new_view` picks a quorum of view-changes whose

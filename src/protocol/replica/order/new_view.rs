@@ -69,15 +69,15 @@ impl Replica {
         None
     }
 
-    /// Picks a quorum of view-changes that keeps the new-view small. Returns `None` if certificates
-    /// that few replicas report would make the new-view much larger, and we can still wait for
-    /// other view-changes.
+    /// Picks a quorum of view-changes that keeps the new-view small. Certificates that only a few
+    /// replicas report can make the new-view much larger. If the best quorum so far has that
+    /// problem, and there is still time to wait for other view-changes, this returns `None`.
     ///
     /// Correct replicas have certificates for nearly the same proposals, and a new-view is packed
-    /// so that the signatures they share are sent only once (TR-6). But a faulty replica can report
-    /// an old checkpoint with a whole window of other certificates, and be the first to arrive. If
-    /// we included its view-change, then on a slow link the new-view would take so long to send
-    /// that every correct primary would be replaced before it arrived.
+    /// so that the signatures they share are sent only once (TR-6). But a faulty replica can be the
+    /// first to send a view-change, and fill it with a whole window of old certificates that nobody
+    /// else reports. Including that view-change would make the new-view very slow to send on a slow
+    /// link, and every correct primary would be replaced before its new-view arrived.
     fn pick_small_quorum(&self, candidates: &Candidates) -> Option<Vec<Candidate>> {
         let committee = self.epoch.committee();
         let own = candidates.get(&self.id)?;
@@ -106,8 +106,9 @@ impl Replica {
 
         // We wait in the hope of replacing a large view-change by a smaller one. But the large one
         // may be from a correct replica that lags, and the silent replicas may be faulty. We must
-        // then send the large new-view after all, which takes most of the four view-change timeouts
-        // that the backups wait for it. So we wait for only one and a half timeouts.
+        // then send the large new-view after all. The backups wait four view-change timeouts for a
+        // new-view, and sending a large one takes most of that time. So we can afford to wait for
+        // only one and a half timeouts.
         let timeout = self.watchdog.timeouts.view_change();
         let waited = self.now.instant.since(self.watchdog.timed_from());
         waited < timeout.plus(timeout.halved()) && self.epoch.committee().replicas().any(may_come)

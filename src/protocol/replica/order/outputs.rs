@@ -29,9 +29,10 @@ impl Replica {
             Output::Persist(record) => self.out.record(self.with_batch(record)),
             Output::SendAfterSync(message) => self.send_after_sync(message),
             Output::SendNow(vote) => self.send_now(vote),
-            // The agreement wants to know when the record that reserves its future votes is on
-            // disk, because those votes then need no sync of their own. So we send a message to
-            // ourselves, which like any other is only released after the sync.
+            // The agreement has logged a reservation: a record that lets it send its next prepares
+            // and pre-prepares without syncing each one. It needs to know when that record is on
+            // disk. So we send a message to ourselves, which like any other message is released
+            // only after the sync.
             Output::ConfirmAfterSync(view, up_to) => {
                 self.out.send_to_self(Outgoing::Reserved(view, up_to))
             }
@@ -88,11 +89,12 @@ impl Replica {
         self.out.send(To::Everyone, message);
     }
 
-    /// Only the new primary needs our view-change message, because the other replicas leave their
-    /// view when a quorum has complained about it, which takes separate messages. We still send a
-    /// small view-change to everyone, so that they can show it to us if our disk loses it (ST-5).
-    /// Broadcasting large ones would saturate all links, even for a view whose primary is dead
-    /// (TR-8).
+    /// Sends our view-change to everyone if it is small, and otherwise only to the new primary.
+    ///
+    /// Only the new primary needs the message, because the other replicas learn from separate
+    /// messages (complaints) that they should leave the view. Sending it to them is still useful,
+    /// since they can show it to us if our disk loses it (ST-5). But broadcasting large
+    /// view-changes would saturate all links, even for a view whose primary is dead (TR-8).
     fn send_view_change(&mut self, signed: Signed<ViewChange>) {
         let primary = self.epoch.committee().primary(signed.body.view);
         match observe!(self).long_broadcast(wire::size(&signed.body)) {
@@ -218,9 +220,9 @@ impl Replica {
         self.watchdog.on_enter_view(view, self.epoch.committee(), self.now.instant);
         self.update_empty_batch_timer();
 
-        // Entering the view marks all waiting requests as unproposed. Only after that can we mark
-        // those in the batches that the new-view carries over as proposed, so that we tell the new
-        // primary only about the rest.
+        // The order of these calls matters. The first marks all waiting requests as unproposed. The
+        // second marks requests as proposed again if the new-view carries their batch over. The
+        // third then tells the new primary about only the remaining requests.
         self.mempool.on_enter_view(self.now.instant);
         self.fetch_chosen_batches(&entered.body);
         self.tick_offers();

@@ -16,8 +16,9 @@ pub(crate) struct Proposals {
     /// would prove that the primary has equivocated.
     pub(super) rejected: BTreeMap<Seq, Verified<Signed<PrePrepare>>>,
     accepted: BTreeMap<Seq, Times>,
-    /// The sequence numbers for which a peer has voted for a different proposal than ours, and for
-    /// which we have already sent ours to such a peer as evidence against the primary.
+    /// If a peer votes for a different proposal than the one that we accepted, we send it our
+    /// proposal as evidence against the primary. We do that only once for each sequence number, and
+    /// remember those numbers here.
     pub(super) conflicts_shown: BTreeSet<Seq>,
     /// Since when this replica, as the new primary, has been waiting for a batch that its new-view
     /// would carry over.

@@ -47,8 +47,8 @@ impl Replica {
         has_room.then_some(next)
     }
 
-    /// Handles a proposal that comes from its primary, or from a backup that has voted for it and
-    /// from which we have fetched it.
+    /// Handles a proposal. It comes either directly from the primary, or from a backup in response
+    /// to our fetch.
     pub(crate) fn on_proposal_message(
         &mut self,
         from: ReplicaId,
@@ -70,8 +70,9 @@ impl Replica {
             result = self.on_batch(batch);
         }
         // A proposal that comes from a replica other than its author is the response to our fetch.
-        // We count the fetch as answered only if the proposal is no longer missing. Otherwise a
-        // useless response would make us fetch again immediately, instead of after a timeout.
+        // We count the fetch as answered only if the response has given us the proposal that we
+        // were missing. If a useless response counted too, we would fetch again immediately,
+        // instead of after a timeout.
         if from != by && observe!(self).voters_for_missing_proposal(seq).is_empty() {
             self.sync.on_response(from, &Download::Proposal(seq), bytes, observe!(self));
         }
@@ -144,7 +145,8 @@ impl Replica {
         }
         let Some(message) = self.batches.proposal_message(slot) else { return };
         self.proposals.conflicts_shown.insert(seq);
-        // This waits for the sync: the proposal may be this replica's own, and not on disk yet.
+        // We send the message only after the log is synced, because the proposal might be our own,
+        // and not on disk yet.
         self.out.send(To::Peer(to), message);
     }
 }

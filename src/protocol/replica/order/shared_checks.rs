@@ -22,8 +22,8 @@ use quorate_message::{BatchVerdict, PrePrepare, Reject, Signed, UnverifiedBatch,
 use std::collections::BTreeMap;
 
 /// A checker is a backup that verifies the clients' signatures in a batch on behalf of the others.
-/// After a checker has been silent or slow, this replica does not rely on it for this multiple of
-/// the time that it waits for checkers.
+/// If a checker has been silent or slow, this replica stops relying on it for a while. That period
+/// is this factor times the timeout for a checker's vote.
 const DISTRUST_FACTOR: u64 = 64;
 
 /// A backup accepts on average one empty batch in this time, unless it knows that empty batches are
@@ -40,15 +40,16 @@ const SLOW_FACTOR: u64 = 4;
 /// A checker whose average time is at most this never counts as slow, however fast the others are.
 const FAST: Span = Span::milliseconds(10);
 
-/// How reliable and how fast the backups have been that check signatures on this replica's behalf.
+/// Tracks the reliability and speed of the checkers: the backups that verify clients' signatures on
+/// this replica's behalf.
 #[derive(Default)]
 pub(crate) struct CheckerTrust {
     /// The checkers that were silent or slow. This replica does not rely on them until the given
     /// time.
     distrusted: BTreeMap<ReplicaId, Instant>,
     /// For each checker, the average time from the arrival of a batch here to the arrival of its
-    /// vote. A timeout alone is not enough, because a faulty checker could always vote just before
-    /// it.
+    /// vote. We use the average to detect slow checkers. A timeout alone would miss a faulty
+    /// checker that always votes just before the timeout expires.
     usual: BTreeMap<ReplicaId, Latency>,
 }
 
@@ -180,8 +181,8 @@ impl Replica {
     /// Whether the timestamp of a proposed batch is close to this replica's clock (NC-6).
     ///
     /// A timestamp in the past gets extra tolerance, because the proposal has spent time in
-    /// transit. As the estimate of that delay, we use the time that a request may wait before we
-    /// complain about the primary, since that time grows if the network is slower than expected.
+    /// transit. The extra tolerance equals the time that we let a request wait before we complain
+    /// about the primary. We use that time because it grows automatically on a slow network.
     fn is_time_near(&self, time: Timestamp) -> bool {
         let age = self.watchdog.timeouts.deadline();
         let delay = if time < self.now.wall { age } else { Span::ZERO };

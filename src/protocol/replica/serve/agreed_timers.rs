@@ -21,11 +21,13 @@ use quorate_state::work::{CAP, Work};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a silence may last before we treat it as an outage, as a multiple of the interval
-/// between an idle replica's status messages. The limit applies both to peers, which then count as
-/// disconnected, and to the gap between our own ticks, which then suggests that our process was
-/// suspended. Lease timers pause while we are suspended or not connected to a quorum, because
-/// clients may be unable to renew their leases then (TM-4).
+/// The longest silence that does not count as an outage, as a multiple of the interval between an
+/// idle replica's status messages. Lease timers pause during an outage, because clients might be
+/// unable to renew their leases then (TM-4). The limit applies in two ways:
+///
+/// - A peer that is silent for longer counts as disconnected. It is an outage if we are not
+///   connected to a quorum.
+/// - A longer gap between our own ticks suggests that our process was suspended.
 const MAX_SILENCE: u64 = 2;
 
 /// If a batch costs at least this much to execute, timers pause during its execution, because no
@@ -48,8 +50,9 @@ pub(crate) struct AgreedTimers {
     /// When the first very expensive batch (see `HEAVY_BATCH`) since `updated` began to execute, if
     /// there was one. The time from then until the next update is not added to `measured` (TM-4).
     heavy_batch_at: Option<Instant>,
-    /// The end of the window of sequence numbers at the last update. `had_room_at` is when the
-    /// window last moved or had a free number, which shows how long it has been full.
+    /// These two fields tell how long the window of sequence numbers has been full. `window_end` is
+    /// the end of the window at the last update, and `had_room_at` is when the window last moved or
+    /// had an unused sequence number.
     window_end: Seq,
     had_room_at: Instant,
     /// For each timer's id, the batch that started the timer, and the value of `measured` at which
@@ -93,14 +96,14 @@ impl AgreedTimers {
         }
     }
 
-    /// The moment from which our latest report of expired timers counts as waiting for the primary
-    /// to order it. This is the expiry of the report's earliest timer, and not the moment at which
-    /// we sent the report.
+    /// Returns when the primary's deadline for ordering our latest report of expired timers began
+    /// to run. We count from the expiry of the report's earliest timer, and not from when we sent
+    /// the report.
     ///
     /// A replica has only one report in progress at a time, so expired timers can queue up. If the
     /// primary's deadline for ordering began anew with each report, a faulty primary could order
-    /// each one just in time, and so keep a lease alive that is queued behind thousands of others
-    /// (TM-2).
+    /// each report just in time. A lease whose expiry is queued behind thousands of others would
+    /// then stay alive far too long (TM-2).
     pub(crate) fn report_waits_since(&self) -> Instant {
         self.first_ended_at
     }
@@ -183,7 +186,7 @@ impl AgreedTimers {
     }
 
     /// Removes the timers that have expired by this replica's clock, up to the limit of one report.
-    /// Returns those for which `is_open` says that the state still lacks our report.
+    /// Returns only those that still need reporting, which `is_open` tells for each timer.
     fn take_ended(&mut self, is_open: impl Fn(u64, Seq) -> bool) -> Vec<(u64, Seq)> {
         let mut ended = Vec::new();
         self.first_ended_at = self.updated;
@@ -208,9 +211,10 @@ impl AgreedTimers {
 }
 
 impl AgreedTimers {
-    /// Sends a signed report if timers have expired, or if the timestamp in the replicated state is
-    /// far ahead of our wall clock and may need to be set back (TM-6). Returns the report, so that
-    /// the caller can queue it for ordering like the reports of other replicas.
+    /// Sends a signed report to all replicas if timers have expired. We also send one if the
+    /// replicated clock is far ahead of our wall clock, so that the cluster can set it back (TM-6).
+    /// Returns the report, so that the caller can queue it for ordering like the reports of other
+    /// replicas.
     pub(crate) fn tick(
         &mut self,
         keys: &VotingKeys,

@@ -60,12 +60,16 @@ pub(crate) fn on_client_marker(
 /// Tells a client process how far this replica has executed, so that it can choose the id of a new
 /// session (CL-16).
 ///
-/// A session's id includes a recent sequence number, called `born`. To keep an evicted session from
-/// being created again, the state has a *floor* for each client: an eviction raises the floor to
-/// that session's `born`, and new sessions must be above the floor. We tell the process to choose
-/// `born` above `bound`, which lies halfway between the floor and our last executed batch, so that
-/// the next eviction is unlikely to invalidate the new session. Unlike a read, this answer need not
-/// wait for recent writes, because a stale answer can only make the process ask again.
+/// A session's id includes a recent sequence number, called `born`. The state also has a *floor*
+/// for each client, and refuses new sessions whose `born` is not above that floor. Evicting a
+/// session raises the floor to the session's `born`, so that the session cannot be created again.
+///
+/// A session just above the floor could be invalidated by the next eviction. So we tell the process
+/// to choose `born` above `bound`, which lies halfway between the floor and our last executed
+/// batch.
+///
+/// Unlike a read, this answer need not wait for recent writes, because a stale answer can only make
+/// the process ask again.
 pub(crate) fn on_session_query(
     from: ClientProcess,
     nonce: Nonce,
@@ -82,8 +86,8 @@ pub(crate) fn on_session_query(
 
 /// Tells a client process that we no longer store results for some of these request numbers, by
 /// naming the highest such number (CL-12). A result is deleted when it expires, or when the process
-/// acknowledges that it no longer needs it. So a process that is still waiting for the result can
-/// conclude that it has expired.
+/// acknowledges that it no longer needs it. A process that is still waiting for a result has not
+/// acknowledged it, and so can conclude that the result has expired.
 pub(crate) fn report_expiry(
     to: ClientProcess,
     session: SessionId,

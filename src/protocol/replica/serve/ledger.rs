@@ -101,9 +101,9 @@ pub(crate) fn on_ledger_query(
                 // those of earlier epochs, so we skip them.
                 let certified = certified.max(start_of(epoch, proofs));
 
-                // The log is read later, and by then may also have certificates of the next epoch,
-                // which the client cannot verify. So that they are left out, we pass on the last
-                // sequence number of the current epoch if we already know it.
+                // The log is read later, and by then might also have certificates of the next
+                // epoch, which the client cannot verify. If we already know where the current epoch
+                // ends, we tell the reader of the log, so that it leaves those certificates out.
                 let epoch_end = end.or(replica.epoch_end());
                 let range = ArchiveRange { certified, epoch_end, ..range };
                 return out.read_archive(ArchiveRead { to: from, nonce, range });

@@ -53,20 +53,22 @@ const QUERY_TIMEOUT: Span = Span::seconds(10);
 /// each have a separate budget of the same size.
 pub(super) const WORK_PER_STEP: Work = PLAIN_READ.times(64);
 
-/// The nominal CPU cost of a simple read. A client's CPU budget is charged this much for each
-/// message anyway (LI-2), so only the cost above this is charged separately. Each query also counts
-/// at least this much towards `WORK_PER_STEP`.
+/// The nominal CPU cost of a simple read. It is used in two ways:
+///
+/// - Every message already costs this much of its client's CPU budget (LI-2), so a query is charged
+///   extra only for the work above this amount.
+/// - Each query counts as at least this much work towards `WORK_PER_STEP`.
 pub(super) const PLAIN_READ: Work = Work(16_000);
 
-/// A client's question that we may answer only after executing every batch that may have been
-/// decided when it arrived (the read barrier).
+/// A client's query. Before we answer it, we must execute every batch that might already have been
+/// decided when the query arrived. The last of those batches is called the read barrier.
 pub(crate) enum Query {
     /// A read that bypasses consensus, for which the client needs matching answers from a quorum.
     Read(RequestNumber, Blob),
-    /// A request that was signed with a key that is not listed for its client: that key, and the
-    /// request's first number. The key may have been added by a batch that we have not executed
-    /// yet, so we refuse the request only if the key is still unlisted once we have executed up to
-    /// the read barrier (CL-12).
+    /// A pending refusal of a request whose signing key is not listed for its client. Holds that
+    /// key, and the request's first number. A batch that we have not executed yet might add the
+    /// key. So we first execute up to the read barrier, and refuse the request only if the key is
+    /// still unlisted (CL-12).
     Refusal(PublicKey, RequestNumber),
 }
 
@@ -94,8 +96,9 @@ struct PendingQuery {
 #[derive(Default)]
 pub(crate) struct Reads {
     /// For each view, the highest sequence number that may have been decided in it. The read
-    /// barrier is the highest of these. We keep one entry for each view because a new-view can
-    /// prove that a batch was never decided, but only for the views before its own.
+    /// barrier is the highest of these. We keep the views apart because a new-view can cancel an
+    /// entry, by proving that its batch was never decided. Such a proof applies only to entries
+    /// from views before that new-view.
     barriers: BTreeMap<View, Seq>,
     /// The waiting queries in order of arrival, which is also the order of their barriers.
     pending: VecDeque<PendingQuery>,
@@ -188,8 +191,9 @@ impl Reads {
         executed: Seq,
         is_ruled_out: impl Fn(View, Seq) -> bool,
     ) {
-        // If we have executed up to the highest barrier, none of the barriers can delay a read any
-        // more. Dropping them keeps the map from growing with each view.
+        // `barriers` has one entry for each view: a sequence number that reads must wait for. Once
+        // we have executed up to the highest entry, none of them can delay a read any more. We then
+        // drop them, so that the map does not grow with each view.
         if self.barrier() <= executed {
             self.barriers.clear();
         }

@@ -38,8 +38,8 @@ const LIMIT: Usage = Usage { streams: 1 << 14, bytes: 32 << 20 };
 /// A page of watch events that takes more work to compute than this is left to the worker thread.
 const MAX_INLINE_WORK: Work = Work(WORK_PER_STEP.0 / 2);
 
-/// The event loop spends at most one sixteenth of its time on computing pages of watch events for
-/// one client. Further pages are left to the worker thread.
+/// For any one client, the event loop spends at most one sixteenth of its time on computing pages
+/// of watch events. Further pages are left to the worker thread.
 const INLINE_SHARE: u64 = 16;
 
 /// The burst that the rate limit of `INLINE_SHARE` allows each client.
@@ -73,7 +73,8 @@ impl Usage {
     }
 }
 
-/// What the streams of one client have recently cost the event loop.
+/// The rate limits on one client's watch streams: one for the number of pages of events, and one
+/// for the work that the event loop spends on making them.
 #[derive(Default)]
 struct Rates {
     pages: RateLimit,
@@ -113,10 +114,11 @@ struct Stream {
 #[derive(Default)]
 pub(super) struct Streams {
     all: BTreeMap<StreamKey, Stream>,
-    /// Finds the streams that wait for a changed key. Each stream has one entry, which carries the
-    /// timestamp of the client's last grant (its flow-control message), so that we can also find
-    /// the streams that have expired for lack of grants. A stream that may send no more bytes waits
-    /// for no key.
+    /// Finds the streams that wait for a changed key. Each stream has one entry, which lists no
+    /// keys while the stream is not allowed to send more bytes.
+    ///
+    /// The entry also has the timestamp of the client's last grant (its flow-control message). We
+    /// use that to find the streams that have expired because their client sends no more grants.
     pub(super) index: Watches<StreamKey>,
     usage: BTreeMap<ClientId, Usage>,
     total: Usage,
@@ -147,9 +149,9 @@ impl Streams {
 
     /// Whether a woken stream may send a page now. If not, it is woken again when it may.
     ///
-    /// Each grant (the client's flow-control message) is charged to the client's budget for
-    /// messages (LI-2), which pays for the one page of events that answers it. All other pages need
-    /// their own rate limit, because one write can wake all streams of a client.
+    /// Pages of events are rate-limited, because one write can wake all streams of a client. The
+    /// exception is the page that answers a grant (the client's flow-control message), because the
+    /// grant was already charged to the client's budget for messages (LI-2).
     fn take_turn(&mut self, key: StreamKey, stream: &mut Stream, now: Instant) -> bool {
         if stream.turn.is_none() && !stream.owes_page {
             let rate = &mut self.rates.entry(key.0.client).or_default().pages;
@@ -209,9 +211,10 @@ impl Streams {
             stream.limit = spent;
         }
 
-        // A page from the worker thread adds to `stream.spent`, our count of the flow-control
-        // credit used. If the client's own count has caught up with ours, the client has received
-        // that page, so later pages can no longer overtake it.
+        // Both sides count the bytes of flow-control credit that the pages have used. Our count,
+        // `stream.spent`, includes any page that we have left to the worker thread. Once the
+        // client's count has caught up with ours, the client must have received that page, so later
+        // pages can no longer overtake it.
         stream.is_deferred &= spent < stream.spent;
 
         // The client may be ahead of this stream, because other replicas have sent it the events

@@ -35,8 +35,9 @@ use std::{fmt, mem};
 /// executing batches takes less than `1 / BUSY_FRACTION` of its time. The reason is that these
 /// replies require executing each batch a second time, on a copy of the state (TE-5).
 ///
-/// This limit also keeps tentative replies below about 2,000 per second. That matters because a
-/// client that gets them from only one replica might otherwise mistake them for a flood (LI-7).
+/// This limit also keeps tentative replies below about 2,000 per second. That matters if only one
+/// replica sends them, because a client might mistake a higher rate from a single replica for a
+/// flood (LI-7).
 const BUSY_FRACTION: u64 = 64;
 
 /// The period over which the execution load is averaged for the limit of `BUSY_FRACTION`.
@@ -84,8 +85,8 @@ impl Shadow {
         self.chains.insert(self.executor.executed(), self.executor.agreed().chain);
 
         // Large results get no tentative reply, because the final reply repeats the result, and
-        // sending it twice would take longer than the message delay that we save. Operations that
-        // were refused because their session has no room get none either: such an operation is not
+        // sending it twice would take longer than the message delay that we save. We also skip
+        // operations that were refused because their session is full. Such an operation is not
         // finished, so its client has to wait anyway.
         let mut answers = executed.answers;
         answers.retain(|answer| match &answer.outcome {
@@ -123,9 +124,9 @@ enum Place {
     InAbandonedChore,
 }
 
-/// The shadow (a copy of the state that executes batches before they are decided), and the
-/// measurements that decide whether replying early from it is worth the cost. That is so only if
-/// agreement is slow and this replica is nearly idle (TE-5).
+/// Sends clients early replies from the shadow, a copy of the state that executes batches before
+/// they are decided. Also measures whether early replies are worth their cost, which they are only
+/// if agreement is slow and this replica is nearly idle (TE-5).
 #[derive(Default)]
 pub(crate) struct Tentative {
     place: Place,
@@ -240,10 +241,11 @@ impl Tentative {
                     outcome: answer.outcome,
                 };
 
-                // Like any reply, this one is sent only after all earlier log records are synced,
-                // and not just those of the speculatively executed batches. The result also depends
-                // on the decided batches before them, and we may have decided the last of those by
-                // counting our own commit, which a crash could still erase.
+                // Like any reply, this one waits until all earlier log records are synced. Syncing
+                // only the records of the speculatively executed batches would not be enough,
+                // because the result also depends on the decided batches before them. The last of
+                // those decisions might rely on our own commit, and a crash could still erase that
+                // commit.
                 out.reply(answer.to, ToClient::Tentative(reply, shadow.epoch));
             }
         }

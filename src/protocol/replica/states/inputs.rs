@@ -92,9 +92,10 @@ impl States {
         self.continue_from(seq);
     }
 
-    /// Saves the certified state at `seq`, and drops the earlier states that a restart could not
-    /// reproduce yet (SY-4). A restart must compute later states from this one, so they count as
-    /// safe from a crash only once this one is on disk (CP-6).
+    /// Makes the certified state at `seq` the starting point for future restarts, by saving it.
+    /// Earlier states are dropped unless a restart could already reproduce them (SY-4). Later
+    /// states count as safe from a crash only once this save has finished, because a restart would
+    /// compute them from this state (CP-6).
     fn continue_from(&mut self, seq: Seq) {
         self.fetched = Fetched { seq, has_lacked_room: false };
         self.saved.forget_all();
@@ -108,9 +109,9 @@ impl States {
     /// Returns the state of the stable checkpoint for saving, if reaching it by replaying the log
     /// after a restart would cost at least `limit` (CP-7).
     ///
-    /// Call this after startup and after each input, and not only when the stable checkpoint moves.
-    /// When saving has fallen too far behind, no further checkpoint becomes stable until a save
-    /// finishes, so a caller that waited for a new stable checkpoint would never begin that save.
+    /// Call this after startup and after each input. Calling it only when the stable checkpoint
+    /// moves could deadlock: once saving has fallen too far behind, the stable checkpoint does not
+    /// move until a save has finished.
     pub(crate) fn take_due_save(&mut self, limit: u64) -> Option<Save> {
         let is_due = !self.is_diverged() && self.saved.is_due(self.stable_state()?, limit);
         is_due.then(|| self.begin_saving(self.stable))
@@ -127,11 +128,11 @@ impl States {
         self.make_states_durable();
     }
 
-    /// Lets a later state take the place of a fetched one that does not fit on the disk (SY-4).
+    /// Handles a full disk. If a fetched state does not fit, a later state is allowed to take its
+    /// place, because the later state might be smaller (SY-4).
     ///
     /// If we have already computed the state of the highest certified checkpoint by executing
-    /// batches, we save that state instead. Otherwise this call only allows a later state to be
-    /// fetched.
+    /// batches, we save that state instead. Otherwise we only permit another state transfer.
     pub(crate) fn on_no_room(&mut self) {
         if self.is_fetched_state_saved() || self.is_diverged() {
             return;
@@ -148,18 +149,18 @@ impl States {
     pub(crate) fn on_log_damaged(&mut self, seq: Seq) {
         self.saved.require(seq);
 
-        // The log stops depending on the damaged records when a compaction tells it that a later
-        // state is saved. Such a state may be on disk already, so we request a compaction now,
-        // instead of waiting for the next save.
+        // The storage can give up the damaged records only after a compaction has told it that a
+        // later state is saved. Such a state might be on disk already, so we request a compaction
+        // now, instead of waiting for the next save.
         self.outputs.push_back(Output::Compact);
     }
 
     /// Gives up all states, because one of their values is wrong (ST-14).
     ///
-    /// When our state merely differs from a checkpoint certificate, we keep the states that match
-    /// their certificates. Here we cannot, because a state's digest is computed from the stored
-    /// digests of its values, so even a state with the certified digest may contain the wrong
-    /// value.
+    /// After an ordinary divergence, we keep the states whose digests match their certificates.
+    /// Here a matching digest proves nothing. A state's digest is computed from the stored digests
+    /// of its values, and not from the values themselves, so even a state with the certified digest
+    /// might contain the wrong value.
     pub(crate) fn on_wrong_value(&mut self) {
         if self.has_wrong_value() {
             return;
@@ -175,9 +176,9 @@ impl States {
 
     /// Notes the certificate with which a later epoch begins.
     ///
-    /// If this certifies our latest saved state, the log before that state may be deleted.
-    /// Otherwise the log keeps all that follows our last certified state, so that the cluster could
-    /// still be restored from this disk while we fetch the new state (EP-8).
+    /// If the certificate is for our latest saved state, the log up to that state can be deleted.
+    /// Otherwise we keep the log since our last certified state, so that operators could still
+    /// restore the cluster from this disk while we fetch the new epoch's state (EP-8).
     pub(crate) fn on_epoch_proof(&mut self, start: &CheckpointCertificate) {
         self.saved.on_certificate(start);
     }
@@ -215,8 +216,9 @@ impl States {
         self.certificates.insert(certificate.seq(), certificate);
     }
 
-    /// Restores a state that was saved on disk, unless it may be uncertified and replaying the log
-    /// has produced a different state. Returns whether the saved state is used.
+    /// Restores a state that was saved on disk, and returns whether it is used. We discard the
+    /// saved state if it might lack a certificate, and replaying the log has produced a different
+    /// state for the same checkpoint.
     ///
     /// An uncertified state may have been computed by another software release, which executes
     /// differently. If we kept that state, this replica would go on disagreeing with its peers even

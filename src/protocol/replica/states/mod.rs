@@ -173,10 +173,10 @@ impl States {
     /// Takes the next output. After each input, take all of them.
     pub(crate) fn poll(&mut self) -> Option<Output> {
         // We compare our states with the checkpoint certificates only after the caller has handled
-        // all outputs, including `Output::Vote`. The comparison may make a checkpoint stable or
-        // find our state wrong, and we could then no longer cast checkpoint votes that peers may
-        // need. Our votes may also complete a higher certificate, which the comparison then
-        // prefers.
+        // all outputs, so that our checkpoint votes (`Output::Vote`) are cast first. Peers might
+        // need those votes, and we could no longer cast them once the comparison has made the
+        // checkpoint stable or found our state wrong. Our votes might also complete the certificate
+        // of a later checkpoint, which the comparison can then use.
         if self.outputs.is_empty() && mem::take(&mut self.is_comparison_due) {
             self.compare_with_certificates();
         }
@@ -217,10 +217,11 @@ impl States {
     }
 
     fn save_uncertified(&mut self, seq: Seq) {
-        // No quorum has certified this state yet, and other software releases may have computed a
-        // different one. If operators then switch releases, the new release must be able to compute
-        // its own version of the state from the log (CP-10). The records of the last batches may
-        // not be synced yet, so we request a compaction, which syncs the log before the save.
+        // No quorum has certified this state yet, and replicas that run another software release
+        // might have computed a different state. If our operator switches to that release, it must
+        // be able to recompute this state from the log (CP-10). So all batches must be on disk
+        // before the state is. We request a compaction only because it syncs the log before the
+        // save.
         self.outputs.push_back(Output::Compact);
         let save = self.begin_saving(seq);
         self.outputs.push_back(Output::Save(save));
@@ -240,10 +241,10 @@ impl States {
     /// (CP-5). If it matches, the checkpoint becomes stable only once a restart could reproduce our
     /// state from disk, because a stable checkpoint makes us delete the votes up to it (CP-2).
     fn compare_with_certificates(&mut self) {
-        // While we know that our state is wrong, no checkpoint becomes stable, even if one of our
-        // later states matches its certificate because a write has erased the difference. We are
-        // fetching a replacement state, which may be older than that checkpoint. Installing it
-        // would then put us below our own stable checkpoint.
+        // While we know that our state is wrong, we make no checkpoint stable. One of our later
+        // states might match its certificate again, if a write has overwritten the wrong data. But
+        // we are already fetching a replacement state, which might be older than that checkpoint,
+        // and installing it would then put us below our own stable checkpoint.
         if self.is_diverged() {
             return;
         }

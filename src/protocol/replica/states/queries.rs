@@ -1,4 +1,4 @@
-//! What other components may ask about this replica's states. Nothing here changes them.
+//! Read-only queries about this replica's checkpoint states, for use by other components.
 
 use super::saved::{Milestone, SMALL_EFFORT};
 use super::{Condition, Stage, States};
@@ -117,12 +117,15 @@ impl States {
         self.last_durable() >= self.fetched.seq
     }
 
-    /// Whether another state may be fetched (SY-4).
+    /// Whether we are allowed to fetch another state. Normally, the previously fetched state must
+    /// be on disk first (SY-4).
     ///
     /// A fetched checkpoint becomes stable, and lets us vote on later sequence numbers, only once
-    /// its state is on disk. If we could fetch a later state before that, a slow disk would only
-    /// ever finish saving states that we have already replaced, and no checkpoint would become
-    /// stable. The exception is a full disk: the fetched state may never fit, while a later one may
+    /// its state is on disk. If we kept fetching later states, a slow disk would never catch up:
+    /// each state would be replaced before its save had finished, and no checkpoint would become
+    /// stable.
+    ///
+    /// The exception is a full disk: the fetched state might never fit, while a later state might
     /// be smaller.
     pub(crate) fn may_fetch_state(&self) -> bool {
         self.is_fetched_state_saved() || self.fetched.has_lacked_room

@@ -101,10 +101,10 @@ impl SavedStates {
 
     /// Whether the stable state should be saved (CP-7).
     pub(super) fn is_due(&self, stable: Milestone, limit: u64) -> bool {
-        // We begin no save while another one is running, for two reasons. The running save may make
-        // this one unnecessary. And it may be writing a later state whose checkpoint we have
-        // signed. Saving a state deletes the saved states above it, so we would lose that later
-        // state.
+        // We begin no save while another one is running, for two reasons. First, the running save
+        // might make a new one unnecessary. Second, it might be writing a later state, whose
+        // checkpoint we have signed. Saving the stable state would delete that later state, because
+        // each save deletes the saved states above it.
         let Some(latest) = self.latest.filter(|_| self.pending.is_empty()) else { return false };
         let is_uncertified = self.certified < latest.seq;
         let is_required = latest.seq < self.required && self.required <= stable.seq;

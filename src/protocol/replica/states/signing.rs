@@ -44,15 +44,17 @@ impl States {
         }
 
         let may_go_on_from = |previous: Seq| {
-            // We sign a checkpoint only if a quorum agrees with our state at the previous one. A
-            // peer that signed a different state there, and has since switched to our software
-            // release, cannot sign `previous` a second time. So its matching votes for later
-            // checkpoints count, too.
+            // We sign a checkpoint only if a quorum agrees with our state at the previous
+            // checkpoint. A peer also counts as agreeing if it has signed one of our later states.
+            // That peer might have signed a different state at `previous`, and then switched to our
+            // software release. It could not tell us by signing `previous` again, because a replica
+            // signs each checkpoint only once.
             let peers = shared.values().filter(|latest| **latest >= previous).count();
             let has_quorum = peers + 1 >= epoch.committee().quorum();
 
-            // If we cannot vote for our current state at `previous`, there is no point in waiting
-            // for a quorum there. The others may need our vote at the next checkpoint to form one.
+            // We don't wait for a quorum at `previous` if we cannot be part of it, because we have
+            // no state there or have already signed a different one. The others might need our vote
+            // to reach a quorum at the next checkpoint.
             let cannot_sign = abandoned.contains(&previous) || self.state(previous).is_none();
             previous <= self.highest_certified() || has_quorum || cannot_sign
         };

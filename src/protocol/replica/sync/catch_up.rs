@@ -114,9 +114,10 @@ impl Synchroniser {
                 has_offered,
                 ..self.deliveries.next_marker(peer, now)
             };
-            // The marker tells the peer that whatever we sent before it, and has not arrived, is
-            // lost. We queue it as an answer, because answers to one peer leave in order, so it
-            // cannot overtake any of them.
+            // A marker is a probe for lost messages: once it arrives, the peer knows that any
+            // earlier message from us that is still missing is lost. So the marker must not
+            // overtake our answers to that peer. We ensure this by queueing it as an answer,
+            // because the answers to one peer leave in order.
             out.answer(peer, vec![PeerMessage::Marker(marker)]);
         }
         self.fetch_decided(replica, out);
@@ -139,10 +140,10 @@ impl Synchroniser {
 
     fn status(&self, replica: &Observation<'_>) -> StatusMessage {
         let executed = replica.provable_through;
-        // The status has one entry for each sequence number above `executed`, and we limit their
-        // count to the window size. Stopping at `window_end` would not be enough, because the
-        // window begins at the stable checkpoint, and a replica that is still fetching the first
-        // state of an epoch may have executed far less than that.
+        // The status has one entry for each sequence number above `executed`, so we limit the
+        // number of entries to the window size. Stopping at `window_end` would not achieve that,
+        // because the window begins at the stable checkpoint. While we fetch the first state of an
+        // epoch, `executed` can be far below the stable checkpoint.
         let max = executed.plus(replica.epoch.parameters.window).min(replica.window_end);
         let last = replica.highest_seen().min(max).max(executed);
         let slots = (executed.0 + 1..=last.0).map(|seq| slot_status(Seq(seq), replica)).collect();
@@ -203,8 +204,9 @@ impl Synchroniser {
         let now = replica.now;
         let pause = replica.settings.status_interval.halved();
         if status.executed < replica.provable_through {
-            // The peer is behind, and must learn that from our status before it times out.
-            // Otherwise it would blame the primary for its waiting requests (VC-3).
+            // The peer is behind, so we send our status early to let it know. A peer that is
+            // unaware of its own lag would blame the primary when its waiting requests time out
+            // (VC-3).
             self.peers.hasten_status(now, replica.settings.status_interval);
         }
         if status.votes {
@@ -266,9 +268,10 @@ impl Synchroniser {
         let Some(decision) = replica.certificates.decided(next) else { return false };
         match self.fetches.attempts(Missing::Batch(decision.digest())) {
             None | Some(0) => false,
-            // After one attempt, we believe `f + 1` peers that report having deleted the batch. We
-            // cannot just wait for a second failure, because a faulty peer may have kept the old
-            // batches, and send each of them just before the timeout.
+            // After the first attempt to fetch the batch, we consider it gone if `f + 1` peers
+            // report having deleted it. Waiting until a second attempt is needed would let a faulty
+            // peer keep us slow: it could retain the old batches, and send each one just before the
+            // timeout.
             Some(1) => {
                 let deleted = replica.others().filter(|peer| self.peers.has_deleted(*peer, next));
                 deleted.count() >= replica.epoch.committee().weak_quorum()

@@ -11,8 +11,8 @@ use quorate_message::{Marker, Parameters, StatusMessage};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A backup gets no further proposal while this many times `batch_bytes` are still on their way to
-/// it. The primary never has that much in progress, so it skips only a backup that has fallen
-/// behind the others.
+/// it. The primary never has that many bytes of unexecuted batches, so this limit only affects a
+/// backup that has fallen behind the others.
 const MAX_UNTAKEN_BATCHES: u64 = 3;
 
 /// A proposal that its recipient may not have yet.
@@ -40,8 +40,9 @@ struct Recipient {
     start_query: Option<(Nonce, Instant)>,
     untaken: VecDeque<Untaken>,
     untaken_bytes: u64,
-    /// Whether the peer's last status showed that the range of sequence numbers which it accepts
-    /// ends below our stable checkpoint, so that it would discard our proposals.
+    /// Whether the peer is so far behind that it would discard our proposals. A peer accepts
+    /// proposals only within its window of sequence numbers, and this flag is set if its last
+    /// status showed that its window ends below our stable checkpoint.
     is_beyond_window: bool,
 }
 
@@ -75,10 +76,11 @@ impl Deliveries {
         let recipient = self.recipients.entry(from).or_default();
         recipient.status = status.sent;
         recipient.is_beyond_window = is_beyond_window;
-        // The status echoes the timestamp of the last marker (a probe queued behind all our other
-        // messages) that the peer got from us, so nothing that we sent earlier is still in transit.
-        // We ignore a timestamp later than that of our last marker, because it is either a lie or
-        // from before our restart.
+        // We periodically send each peer a marker, a probe that is queued behind all our other
+        // messages. The peer's status echoes the timestamp of the last marker that it got, so
+        // nothing that we sent before that marker is still in transit. We ignore an echo that is
+        // later than any marker we have sent, because it is either a lie or from before our
+        // restart.
         let own =
             status.markers.iter().find(|(of, sent)| *of == self.id && *sent <= recipient.marked);
         if let Some((_, taken)) = own {
@@ -127,8 +129,8 @@ impl Deliveries {
         self.recipients.entry(to).or_default().repeated = Some(now);
     }
 
-    /// Whether to answer a start query, with which a peer asks what we know before it begins to
-    /// vote. We do so if the query is new, or if our earlier answer to it was lost.
+    /// Whether to answer a start query, with which a peer asks for its own latest votes before it
+    /// begins to vote. We answer if the query is new, or if our earlier answer to it was lost.
     pub(crate) fn try_answer_start(&mut self, to: ReplicaId, nonce: Nonce, now: Instant) -> bool {
         let recipient = self.recipients.entry(to).or_default();
         let is_due =

@@ -20,16 +20,16 @@ use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{Fetch, PeerMessage};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum batches fetched at once, as a multiple of the window size (the count of sequence numbers
-/// that may be in progress).
+/// Maximum batches fetched at once, for each sequence number in the window of numbers on which we
+/// vote.
 const MAX_BATCHES_PER_NUMBER: u64 = 2;
 
 /// How often we try to fetch a missing proposal if a batch is already decided for its sequence
 /// number.
 const MAX_FETCHES_ONCE_DECIDED: usize = 3;
 
-/// After the first vote for a missing proposal, we wait for the fetch timeout divided by this
-/// before we fetch the proposal, because it may be about to arrive.
+/// When we see a vote for a proposal that we lack, the proposal might be about to arrive. So we
+/// wait briefly before we fetch it: for the fetch timeout divided by this number.
 const GRACE_DIVISOR: u64 = 16;
 
 /// An item that this replica lacks.
@@ -271,10 +271,10 @@ impl Synchroniser {
     ) -> Option<Instant> {
         let Whereabouts { seq, primary, .. } = search.whereabouts;
 
-        // A faulty primary could send its data very slowly to make us lag, and the others skip a
-        // lagging replica when it is its turn to be the primary (VC-21). So we stop waiting for the
-        // primary when its view ends, and after one view-change timeout at the latest, which is
-        // normally well below the lag at which we would be skipped.
+        // We limit this wait, because a faulty primary could send its data very slowly to make us
+        // lag. The others would then skip our turn as the primary (VC-21). So we stop waiting when
+        // the primary's view ends, or after one view-change timeout. That timeout is normally much
+        // shorter than the lag at which a replica is skipped.
         let primary = primary.filter(|primary| *primary == replica.views.primary());
         let limit = search.since.plus(replica.view_change_timeout);
         let expected = self.sources.expects_proposal_until(primary?, seq).map(|at| at.min(limit));

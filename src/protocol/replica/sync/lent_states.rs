@@ -26,8 +26,9 @@ const MAX_PEER_PAUSE: Span = Span::seconds(30);
 /// together, and others may be waiting.
 const MAX_CLIENT_PAUSE: Span = Span::seconds(10);
 
-/// If a client begins a download while we already keep `MAX_CLIENT_STATES` states, we may drop one
-/// that we keep for the same client, if that state was not requested for this long.
+/// If a client has requested no part of a state for this long, we assume that it has finished that
+/// download. We can then drop the state when the same client begins another download and all
+/// `MAX_CLIENT_STATES` places are taken.
 const MAX_OWN_PAUSE: Span = Span::seconds(1);
 
 /// Maximum states that a replica keeps for all clients together.
@@ -44,15 +45,16 @@ const MEASURING_INTERVAL: Span = Span::seconds(10);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Borrower {
     Peer(ReplicaId),
-    /// All clients that download this checkpoint, and the first of them.
+    /// All clients that download the state at this checkpoint, who share one copy. The ID is that
+    /// of the client that began first.
     Clients(Seq, ClientId),
 }
 
 struct Loan {
     seq: Seq,
     tree: Tree,
-    /// When the state was last requested while the replica still held it as one of its own
-    /// checkpoints. From then on, only this loan may keep the state in memory.
+    /// The time of the last request that we could serve from the replica's own checkpoint states.
+    /// Since about then, this loan might be the only reason why the state stays in memory.
     lent_at: Instant,
     asked_at: Instant,
     /// When to measure next how much memory this state holds. None while a measurement is running.
@@ -76,9 +78,11 @@ impl LentStates {
         self.end_if(|_, _| true);
     }
 
-    /// Returns the state at `seq` for a peer or client that downloads it, and begins or renews its
-    /// loan, which keeps that state in memory for the download. `own` is that state if the replica
-    /// still holds it anyway; otherwise only an existing loan can supply it.
+    /// Returns the state at `seq` for a peer or client that downloads it. Also begins or renews a
+    /// loan, which keeps the state in memory for that download.
+    ///
+    /// The caller passes the state as `own` if it is still one of the replica's checkpoint states.
+    /// If `own` is `None`, only an existing loan can supply the state.
     fn lend(&mut self, to: Borrower, seq: Seq, own: Option<&Tree>, now: Instant) -> Option<Tree> {
         if let Some(tree) = own {
             let measure_at = Some(now.plus(MEASURING_INTERVAL));
@@ -160,9 +164,9 @@ fn finished_download(places: &[Place], client: ClientId, now: Instant) -> Option
     own().find(is_finished).copied()
 }
 
-/// Chooses which state of another client to drop, to make room for the download of `client`. A
-/// client must give way if all kept states are its own, or if its state was kept for `CLIENT_TURN`.
-/// We prefer to drop the later state, because less of its download is lost.
+/// Chooses which state of another client to drop, to make room for the download of `client`.
+/// Another client loses a state if it occupies all places, or if we have kept that state for at
+/// least `CLIENT_TURN`. We prefer to drop the later state, because less of its download is lost.
 fn place_to_take(places: &[Place], client: ClientId, now: Instant) -> Option<Place> {
     let has_all_places = |occupant| places.iter().all(|place| place.occupant == occupant);
     let must_yield = |place: &Place| {
@@ -182,9 +186,10 @@ impl LentStates {
         replica: &Observation<'_>,
         out: &mut Effects,
     ) -> Option<Tree> {
-        // We send no part of a state that we know to differ from its certificate. When software
-        // releases have computed different states, several replicas with a wrong state ask each
-        // other for the certified one, and the peer would take a part of ours for a forgery.
+        // We send no part of a state that we know to differ from its certificate. Such requests do
+        // occur: when software releases have computed different states, several replicas with a
+        // wrong state ask each other for the certified state. If we answered, the peer would take
+        // our part for a forgery.
         if replica.states.contradicts_certificate(seq) {
             return None;
         }

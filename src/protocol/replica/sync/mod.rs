@@ -44,7 +44,8 @@ use quorate_message::ActiveEpoch;
 use sources::Sources;
 use transfer::Transfer;
 
-/// What this replica knows about its peers, and what it is fetching from them.
+/// Keeps this replica and its peers up to date with each other. It tracks the peers' statuses,
+/// which messages have reached them, and the downloads in progress.
 pub(crate) struct Synchroniser {
     pub(crate) peers: Peers,
     pub(crate) deliveries: Deliveries,

@@ -72,8 +72,7 @@ struct Peer {
     /// When this replica last sent the peer the certificates that prove the epoch changes up to the
     /// current epoch.
     epoch_proofs_sent: Option<Instant>,
-    /// The time from which this replica forwards the current new-view to the peer, if the peer
-    /// still lacks it.
+    /// If the peer still lacks the current new-view at this time, we forward the new-view to it.
     new_view_due: Option<Instant>,
     /// The peer's own latest votes, which we show it when it restarts (ST-4).
     latest: LatestVotes,
@@ -132,8 +131,9 @@ impl Peers {
         self.peers.entry(from).or_default().lag.measure(executed, own, now);
     }
 
-    /// The latest time for which the peer is known to have executed all that we had executed by
-    /// then. It stops advancing while the peer is down, may not vote, or is stuck (VC-21).
+    /// Returns a time that shows how far the peer lags: the peer is known to have executed
+    /// everything that we had executed at that time. The result stops advancing while the peer is
+    /// down, is not allowed to vote, or is stuck (VC-21).
     pub(crate) fn caught_up_at(&self, peer: ReplicaId) -> Instant {
         self.peers.get(&peer).map_or(self.created, |peer| peer.lag.caught_up_at.max(self.created))
     }
@@ -288,9 +288,9 @@ impl Peers {
         let LatestVotes(latest) = &mut self.peers.entry(vote.body.by()).or_default().latest;
         let id = vote.body.id();
 
-        // We keep the vote with the highest sequence number, because it stays longest in the
-        // signer's log. It need not be the vote that was signed last, since a new view votes on
-        // lower numbers again.
+        // We keep the vote with the highest sequence number. The signer compares it with its log
+        // after a restart, and log compaction deletes that vote last. It is not necessarily the
+        // most recently signed vote, since a new view votes on lower sequence numbers again.
         let position = |id: VoteId| (id.seq, id.view);
         if latest.get(&id.kind).is_none_or(|latest| position(latest.id()) < position(id)) {
             latest.insert(id.kind, Arc::new(Signed::clone(vote).into()));

@@ -157,10 +157,13 @@ impl Synchroniser {
 
 /// Returns how long a peer must have lacked the new-view before this replica sends it (TR-7).
 ///
-/// The peer's status message can only show that no copy from *us* is in transit. Usually the
-/// primary's copy is, and further copies would only slow it down. But a faulty primary may withhold
-/// the new-view, or send it slowly. So we allow the primary the time that it would need on the
-/// slowest supported network, and then the backups forward the new-view one after another.
+/// The primary's copy of the new-view is usually still on its way to the peer, and further copies
+/// would only slow it down. We cannot check that, because the peer's status only tells us whether
+/// our own messages are still in transit.
+///
+/// But a faulty primary might withhold the new-view, or send it slowly. So we allow the primary the
+/// time that it would need on the slowest supported network, and then the backups forward the
+/// new-view one after another.
 fn wait_before_forwarding(to: ReplicaId, watchdog: &Watchdog, replica: &Observation<'_>) -> Span {
     let bytes = replica.views.entered().map_or(0, |entered| wire::size(&entered.body));
     if replica.views.is_primary() || bytes <= SMALL_BYTES {

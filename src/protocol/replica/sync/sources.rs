@@ -29,8 +29,9 @@ const FIRST_BYTES: usize = 512 << 10;
 /// of that size.
 const DECAY_DIVISOR: usize = 8;
 
-/// A peer's last response time tells us how slow our own network link may be. We use that
-/// measurement for this many times its duration: a response that took 1 s counts for 10 s.
+/// A slow response from a peer suggests that our own network link might be slow. We remember a
+/// response time for this multiple of its length: a response that took 1 s affects our timeouts for
+/// the next 10 s.
 const MEMORY_FACTOR: u64 = 10;
 
 /// While data keeps arriving, a download's timeout is extended by at most this many times the
@@ -47,9 +48,9 @@ pub(crate) enum Download {
     Part(Seq, Path),
 }
 
-/// The limit on outstanding requests to a peer, and the account of how long we have waited for that
-/// peer, are kept separately for each kind of download. Otherwise, unanswered requests for batches
-/// that the correct peers have deleted would keep us from asking those peers for the state.
+/// The kind of a download. For each kind, we separately limit the outstanding requests to a peer,
+/// and separately track how long we have waited for that peer. With a shared limit, unanswered
+/// requests for deleted batches would keep us from asking the same peers for the state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Batch,
@@ -93,9 +94,9 @@ impl Attempts {
 struct Request {
     download: Download,
     asked: Instant,
-    /// False if, when we asked, we had already spent much more time waiting for this peer than for
-    /// the others. The request then counts as timed out from the start, so we may ask another peer
-    /// at once.
+    /// Whether we wait for this response before we ask another peer. We don't if this peer had
+    /// already cost us much more waiting time than the others when we sent the request. The request
+    /// then counts as timed out from the start.
     is_awaited: bool,
 }
 
@@ -130,10 +131,10 @@ impl Source {
     /// Returns by how much we should extend the timeouts of downloads, assuming that this peer's
     /// response times are caused by our own network link being slow.
     ///
-    /// An unanswered request counts only with the time that it has taken so far. We do not treat
-    /// every unanswered request as a sign of a slow link, because a faulty primary could then
-    /// extend our timeouts, by making us ask correct peers again and again for a proposal that they
-    /// have deleted.
+    /// An unanswered request counts as a response time equal to its age so far. We do not assume
+    /// the worst for such a request, because a faulty primary could exploit that to extend our
+    /// timeouts. It would only have to make us ask correct peers, again and again, for a proposal
+    /// that they have deleted.
     fn suggested_extension(&self, now: Instant) -> Span {
         let waits = self.open.iter().map(|request| now.since(request.asked));
         let remembered = (self.remembered_until > now).then_some(self.response_time);
@@ -141,7 +142,7 @@ impl Source {
     }
 }
 
-/// How long a download may take.
+/// The timeouts for a download.
 #[derive(Clone, Copy)]
 struct Patience {
     /// A download times out ("becomes late") this long after the request, or after the last data
@@ -215,8 +216,8 @@ impl Sources {
     }
 
     /// Charges a whole timeout of waiting to a peer that we have asked in vain, so that it is asked
-    /// less often. The time that the request really took would be too little, because after a
-    /// failure we may not retry until our next periodic status message.
+    /// less often. Charging only the duration of the request would understate our loss, because
+    /// after a failure we might not retry until we send our next periodic status message.
     pub(super) fn charge_failure(&mut self, peer: ReplicaId, kind: Kind) {
         self.shares[kind as usize].charge(&[peer], self.patience.timeout, self.members);
     }
@@ -312,10 +313,11 @@ impl Sources {
 
     /// Returns how long downloads may take now.
     ///
-    /// While a peer keeps sending data, we extend its timeout, but only as far as more than `f`
-    /// peers have been slow to respond. At least one of these peers is correct, so our own network
-    /// link may really be congested. Without this limit, a faulty peer could send a batch that the
-    /// next view needs very slowly, and so stall a correct primary.
+    /// While a peer keeps sending data, we extend its timeout, because our own network link might
+    /// be congested. Each peer's response time suggests an extension, and we take the `f + 1`-th
+    /// largest, so that at least one correct peer has been that slow. Without this limit, a faulty
+    /// peer could send a batch that the next view needs very slowly, and so stall a correct
+    /// primary.
     fn patience_at(&self, now: Instant, timeout: Span) -> Patience {
         let suggested = self.sources.values().map(|source| source.suggested_extension(now));
         let mut suggested = Vec::from_iter(suggested.filter(|extension| *extension > Span::ZERO));
@@ -417,9 +419,9 @@ impl Sources {
         Some(peer)
     }
 
-    /// Returns the peer to ask next. Among the candidates of the lowest rank, we pick one of those
-    /// for which we have spent the least time waiting so far. Returns none if all of those already
-    /// have too many outstanding requests.
+    /// Returns the peer to ask next. We consider only the candidates of the lowest rank, and among
+    /// them prefer the peers that have cost us the least waiting time so far. Returns `None` if all
+    /// the preferred peers already have too many outstanding requests.
     pub(super) fn choose(
         &mut self,
         kind: Kind,

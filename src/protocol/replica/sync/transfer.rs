@@ -53,11 +53,11 @@ impl Transfer {
 
     /// Whether too few peers are left that could send the rest of this state (SY-3).
     ///
-    /// If so, we switch to a later checkpoint, which wastes all parts that are on their way. We
-    /// therefore wait until `quorum - 1` peers have proved useless. The faulty peers, together with
-    /// the correct ones that have not reached this checkpoint, are fewer than that, so they cannot
-    /// force a switch at each checkpoint. Unreachable peers count as useless, too, because we would
-    /// otherwise wait for them until a partition ends.
+    /// If so, we switch to a later checkpoint. A switch wastes all parts that are on their way, so
+    /// we wait until `quorum - 1` peers have failed to supply the state. That is more than the
+    /// faulty peers and the correct but lagging peers together, so those cannot force a switch at
+    /// each checkpoint. Unreachable peers also count as having failed, because we would otherwise
+    /// wait for them until a network partition ends.
     fn is_state_gone(&self, sources: &Sources, replica: &Observation<'_>) -> bool {
         let members = replica.epoch.committee();
         let useless = replica.others().filter(|peer| {
@@ -211,10 +211,10 @@ impl Synchroniser {
             None => Err(Reject::Unrequested),
         };
 
-        // A correct peer sends a smaller part than we allowed if the next values are large. At
-        // first, we ask only that peer for the values that it has left out. We lower its limit of
-        // outstanding requests, so that we do not request all these large values from it at once,
-        // and can fetch some from other peers later.
+        // A correct peer cuts a part short if the next values in the tree are large. We will
+        // request the omitted values separately, and at first only from this same peer. So we lower
+        // its limit of outstanding requests. Otherwise we would request all those large values from
+        // it at once, and leave none to fetch from other peers later.
         if self.transfer.as_ref().is_some_and(|transfer| transfer.has_ended_early(&path, bytes)) {
             self.sources.expect_large_responses(from);
         }
@@ -265,9 +265,9 @@ impl Synchroniser {
         }
     }
 
-    /// Lets a transfer ask the peers again that it had excluded for lacking the state or sending a
-    /// wrong part. We do so if `f + 1` are excluded and there is no later certified state to switch
-    /// to (SY-3).
+    /// Gives the excluded peers of a state transfer another chance. A peer is excluded if it lacks
+    /// the state or has sent a wrong part. We readmit them all once `f + 1` are excluded, unless
+    /// there is a later certified state to switch to (SY-3).
     ///
     /// At least one excluded peer is correct, and may have obtained the state since. That holds
     /// even if it sent a wrong part, which a correct peer can do if its software release has

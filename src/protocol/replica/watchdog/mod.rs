@@ -1,7 +1,7 @@
 //! Decides when to leave a view. **A mistake here makes the cluster slow**, or stalls it: a faulty
 //! primary stays, or a correct one is replaced.
 //!
-//! A replica that is unhappy with the primary *complains*, and keeps voting. The view ends when
+//! A replica that wants to replace the primary *complains*, and keeps voting. The view ends when
 //! enough replicas complain. A backup has four reasons of its own, in [`Watchdog::complaint_due`]:
 //!
 //! | rule | a backup complains if |
@@ -164,10 +164,11 @@ impl Watchdog {
         replica.may_vote && !self.complaints.has_complained(replica.id, replica.views.current())
     }
 
-    /// Returns since when this replica has been waiting for the primary in this view, going by the
-    /// oldest thing that is outstanding, such as a request, a proposal or the new-view. The result
-    /// lies in the future if only requests of rate-limited clients wait, because the primary is not
-    /// allowed to propose those yet (SC-4).
+    /// Returns when this replica began to wait for the primary in this view. We go by the oldest
+    /// thing that is outstanding, such as a request, a proposal or the new-view.
+    ///
+    /// The result can lie in the future. That happens if all waiting requests are from clients that
+    /// are over their rate limit, because the primary is not allowed to propose those yet (SC-4).
     fn oldest_wait(&self, pool: &Pool, replica: &Observation<'_>) -> Option<Instant> {
         if !replica.views.is_active() {
             return Some(self.timed_from);
@@ -187,9 +188,9 @@ impl Watchdog {
     /// not to the primary (VC-3).
     ///
     /// A faulty primary can keep a backup slightly behind for ever, so lag must not excuse the
-    /// primary for good. Once we have executed everything that the others had executed when the
-    /// wait reached its deadline, our lag no longer explains the wait, and we blame the primary
-    /// after all.
+    /// primary for good. We consider the moment at which the wait exceeded its deadline. Once we
+    /// have executed everything that the others had executed at that moment, and are still waiting,
+    /// our lag cannot be the cause. We then blame the primary after all.
     fn waiting_since(
         &self,
         pool: &Pool,
@@ -204,8 +205,9 @@ impl Watchdog {
         (!is_exempt).then_some(since)
     }
 
-    /// Returns the latest time for which this replica has executed all that the others had executed
-    /// by then (VC-3).
+    /// Returns a time that shows how far this replica lags: it has executed everything that the
+    /// others had executed at that time. If it is not behind, the result is the current time
+    /// (VC-3).
     pub(crate) fn caught_up_at(&self, peers: &Peers, replica: &Observation<'_>) -> Instant {
         if is_behind(peers, replica) { self.own_lag.caught_up_at() } else { replica.now }
     }
@@ -246,9 +248,9 @@ impl Watchdog {
     ) -> Option<ViewChangeReason> {
         let views = replica.views;
         let primary = replica.views.primary();
-        // We judge the primary's lag as it was when we sent our view-change for this view. We learn
-        // of its progress from its status messages, and the later ones may be queued behind a large
-        // new-view, so that it would only seem to lag.
+        // We judge the new primary's lag only as of the moment when we sent our view-change. We
+        // know its progress only from its status messages. After that moment, those messages might
+        // be queued behind a large new-view, which would make a healthy primary seem to lag.
         let lags = || self.timed_from.since(peers.caught_up_at(primary)) > max_lag(replica);
         if views.is_primary() {
             self.is_stopping.then_some(ViewChangeReason::Stopping)
@@ -357,10 +359,10 @@ impl Watchdog {
     pub(crate) fn on_progress(&mut self, now: Instant) {
         self.last_progress = now;
 
-        // Only busy time counts towards the primary's routine replacement. But clients send their
-        // requests to the primary first, so a backup cannot tell a short idle gap from a primary
-        // that delays requests which only it has. We therefore count the cluster as busy for the
-        // duration of `deadline()` after each progress.
+        // A primary is routinely replaced after it has led a busy cluster for a certain time. But a
+        // backup cannot be sure that the cluster is idle: clients send their requests to the
+        // primary first, and the primary might be delaying them. We therefore count the cluster as
+        // busy for the duration of `deadline()` after each sign of progress.
         self.busy_until = now.plus(self.timeouts.deadline());
     }
 
@@ -373,11 +375,12 @@ impl Watchdog {
     }
 
     /// Excuses the new primary's silence after we have sent it a large view-change (TR-8).
-    /// Receiving the view-changes may saturate the primary's network link for the duration
-    /// `transfer`, and sending its new-view for as long again, so we allow twice that time. Even
-    /// small messages may not reach us meanwhile, because TCP can stall a connection on a saturated
-    /// link for seconds, and because the primary's later messages wait while we verify its
-    /// new-view.
+    /// Receiving the view-changes can saturate the primary's network link for the duration
+    /// `transfer`. Sending its new-view can take as long again, so we allow twice that time.
+    ///
+    /// Even the primary's small messages might not reach us meanwhile. TCP can stall a connection
+    /// on a saturated link for seconds, and messages that follow the new-view have to wait while we
+    /// verify it.
     pub(crate) fn on_large_view_change(&mut self, transfer: Span, now: Instant) {
         let until = now.plus(transfer.times(2).min(self.timeouts.deadline()));
         self.excused_until = self.excused_until.max(until);

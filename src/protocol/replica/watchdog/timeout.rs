@@ -89,10 +89,13 @@ impl Timeouts {
         }
     }
 
-    /// Counts time in which the primary did not stall, and halves the timeout once that time adds
-    /// up to one `deadline()` for each replica. We wait that long because a stuck request ends each
-    /// view within a deadline. So if the timeout were too short, every replica would have been the
-    /// primary by then, and enough of them would have stalled to double it.
+    /// Counts time in which the primary did not stall. We halve the timeout once that time adds up
+    /// to `deadline()` times the number of replicas.
+    ///
+    /// That is long enough to show that the timeout is not too short. If the timeout were too
+    /// short, requests would get stuck, and each view would end within one `deadline()`. Every
+    /// replica would then have been the primary, and enough of them would have stalled to double
+    /// the timeout.
     pub(super) fn on_calm(&mut self, time: Span, committee: Committee) {
         self.calm = self.calm.plus(time);
         if self.calm >= self.deadline().times(committee.size() as u64) {

@@ -11,12 +11,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Time without data after which the next replica is asked, too.
+/// If the replica that we asked sends no data for this long, we also ask the next replica.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// We prefer to ask the replica for which we have waited least in total, and one query adds at most
-/// this much to that total. The cap is needed because our caller may stop polling for any length of
-/// time, and that delay is not the replica's fault.
+/// We keep a total of how long each replica has made us wait, and prefer the replica with the
+/// lowest total. One query adds at most this much to the total. The cap is needed because our
+/// caller might stop polling for any length of time, and that delay is not the replica's fault.
 const MAX_CHARGE: Duration = Duration::from_secs(15);
 
 /// Pause after a small response, which suggests that we have caught up. New batches accumulate
@@ -59,13 +59,14 @@ struct Wait {
     checked_at: Instant,
     /// The replicas that say they have deleted the record.
     gone: BTreeSet<ReplicaId>,
-    /// For how long we have asked the other replicas since `f + 1` said that they have deleted the
-    /// record. Time during outages does not count.
+    /// The time that we have spent asking the remaining replicas, counted from when `gone` reached
+    /// `f + 1` replicas. Outages of the cluster do not count.
     searched: Duration,
 }
 
 impl Batches {
-    /// Whether the next call will wait for the replicas.
+    /// Whether all received records have been processed, so that fetching the next record means
+    /// waiting for the replicas.
     pub(super) fn is_drained(&self) -> bool {
         self.received.as_ref().is_none_or(|(_, records)| records.is_empty())
     }
@@ -73,8 +74,9 @@ impl Batches {
     /// Fetches and applies the next record. Returns `None` if the replicas no longer have it. This
     /// method is cancel-safe.
     ///
-    /// If `is_decided` says that the record exists, the wait fails after the client's timeout.
-    /// Otherwise it may last for ever, because the cluster may simply be idle.
+    /// The caller sets `is_decided` if it knows that the record exists, and the wait then fails
+    /// after the client's timeout. Otherwise the wait has no limit, because the cluster might
+    /// simply be idle.
     pub(super) async fn next(
         &mut self,
         sources: &mut Sources,
@@ -114,10 +116,11 @@ impl Batches {
         }
     }
 
-    /// Takes the next answer from any replica. Before that, it sends a new query, unless one for
-    /// the current position is still pending. Without that exception, each late answer to an old
-    /// query would trigger a duplicate query, whose answer would trigger another, and so on for
-    /// ever.
+    /// Asks a replica for the next records, and then waits for an answer from any replica.
+    ///
+    /// We don't ask again while a query for the replay's current position is pending. Otherwise
+    /// each late answer to an old query would trigger a duplicate query, and the duplicates would
+    /// never die out.
     async fn fetch(&mut self, sources: &mut Sources, replay: &Replay) -> Result<(), LedgerError> {
         let epoch = replay.verifier().epoch().number();
         let asked =
@@ -196,7 +199,8 @@ impl Batches {
                     sources.distrust(*from);
                     records.clear();
                 }
-                // A quorum has signed the record, so no other replica has a better one.
+                // The record is invalid even though a quorum has signed it. Other replicas would
+                // send the same record, so we give up instead of asking them.
                 Err(error) => return Err(error.into()),
             }
         }

@@ -80,12 +80,13 @@ pub enum LedgerEvent {
     /// The replicas had already deleted some batches, so the ledger skipped them and continues from
     /// a state that a quorum of replicas has signed.
     ///
-    /// By default, you only get this event at the start of a new ledger, or for a gap that is
-    /// already recorded in the directory. Any other gap is an error unless you use
-    /// [`Ledger::allow_gaps`]. If you resume with [`Ledger::after`], every gap after that point
-    /// needs this permission.
+    /// A gap is reported as this event, and not as an error, in these cases:
+    ///
+    /// - You have enabled [`Ledger::allow_gaps`].
+    /// - The gap is at the start of a new ledger or is already recorded in the directory, and you
+    ///   are not resuming with [`Ledger::after`].
     Gap {
-        /// The last batch before the gap; 0 if the stream begins with it.
+        /// The last batch before the gap, or 0 if the stream begins with the gap.
         after: Seq,
         /// The last missing batch.
         seq: Seq,
@@ -116,7 +117,8 @@ impl Ledger {
         Ledger { after, ..self }
     }
 
-    /// Sets whether the ledger continues after a gap, instead of failing with [`LedgerError::Gap`].
+    /// Sets whether the ledger skips batches that the replicas have already deleted. By default,
+    /// such a gap in the middle of the ledger makes it fail with [`LedgerError::Gap`].
     #[must_use]
     pub fn allow_gaps(self, allows_gaps: bool) -> Ledger {
         Ledger { allows_gaps, ..self }
@@ -247,9 +249,9 @@ impl Ledger {
     }
 }
 
-/// Begins a new ledger of a restored cluster with the state from which the cluster was restored,
-/// `base.state` (RS-6). Returns false if the ledger has already begun, or if the client lacks that
-/// file.
+/// If the cluster was restored from a snapshot, this loads the restored state from the file
+/// `base.state`, and saves it as the beginning of a new ledger (RS-6). Returns false if the ledger
+/// has already begun, or if the client lacks that file.
 fn save_base(
     client: &Client,
     replay: &mut Replay,

@@ -31,7 +31,8 @@ const MAX_ATTEMPTS: usize = 4;
 
 /// The rate limit and the progress callback for downloading the cluster's state.
 pub struct Pace {
-    /// The maximum rate. The default leaves most of a small machine to the cluster's other clients.
+    /// The maximum download rate. The default is low enough that even a replica on a small machine
+    /// keeps most of its capacity for other clients.
     pub bytes_per_second: u64,
     /// Called with the number of bytes downloaded so far.
     pub on_progress: Box<dyn Fn(u64) + Send + Sync>,

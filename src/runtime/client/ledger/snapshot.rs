@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::{self, BufWriter};
 use std::path::Path;
 
-/// What a saved snapshot contains.
+/// A summary of a saved snapshot: how much of the cluster's history it covers, and its size.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
 pub struct SavedSnapshot {
     /// The sequence number of the checkpoint whose state the snapshot contains, or 0 if the
@@ -54,8 +54,9 @@ pub async fn save_snapshot(
     Err(LedgerError::StateDeleted)
 }
 
-/// Writes the latest state and the batches up to `present`. Returns the state's checkpoint; none if
-/// the replicas have deleted something meanwhile.
+/// Writes the state of the latest stable checkpoint to `file`, followed by the batches up to the
+/// sequence number `present`. Returns the checkpoint's sequence number, or `None` if the replicas
+/// deleted the state or one of the batches during the download.
 async fn fetch(
     sources: &mut Sources,
     replay: &mut Replay,

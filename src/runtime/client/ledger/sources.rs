@@ -22,19 +22,22 @@ const OVERDUE: Duration = Duration::from_secs(3);
 /// is used.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time for which a replica is not asked after it had nothing to give.
+/// If a replica could not supply the data that we asked for, we wait this long before asking it
+/// again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time for which a replica is not asked after it sent a forged record. The ban is not permanent,
 /// because a replacement replica may later get the same ID.
 const FORGERY_PAUSE: Duration = Duration::from_secs(60);
 
-/// For how long a replica counts as sending after a part of a large message has arrived.
+/// We assume that a replica is still sending a large message if a part of that message has arrived
+/// within this time.
 const SENDING_FOR: Duration = Duration::from_secs(1);
 
-/// If at most `f` replicas are sending slowly, they may be faulty, so we extend their timeouts by
-/// at most this multiple of the `(f + 1)`-th longest response time. Faulty replicas alone cannot
-/// inflate that response time.
+/// Limits how far we extend the timeout of a response that is still arriving. If at most `f`
+/// replicas are sending, they might all be faulty and trickling data on purpose. The extension is
+/// then at most this multiple of the `(f + 1)`-th longest response time, which faulty replicas
+/// alone cannot inflate.
 const MAX_SPREAD_FACTOR: u32 = 3;
 
 /// The response of one replica. If the replica did not respond, this holds an empty list of
@@ -211,9 +214,9 @@ impl Sources {
 
 /// By how much a timeout may be extended while its response is still arriving.
 ///
-/// A faulty replica can trickle a response for ever, so it takes `f + 1` replicas to show that our
-/// link really is slow. Either that many are sending right now, or that many took long for their
-/// last responses.
+/// A faulty replica can trickle a response for ever, so it takes `f + 1` slow replicas to show that
+/// our own network connection is slow. We accept two kinds of evidence: `f + 1` replicas are in the
+/// middle of a large message right now, or `f + 1` replicas were slow with their last responses.
 fn justified_extension(
     committee: Committee,
     senders: usize,

@@ -21,7 +21,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// arrived for this long.
 const LOST_AFTER: Duration = Duration::from_secs(3);
 
-/// Maximum wait before a download checks whether it may ask for more.
+/// The download waits at most this long for an answer before it checks whether it can send more
+/// queries.
 const TICK: Duration = Duration::from_millis(10);
 
 /// Saves a verified record.
@@ -33,10 +34,11 @@ pub(super) struct Checkpoint {
     record: LedgerRecord,
 }
 
-/// Applies the proofs of later epochs, and finds the highest stable checkpoint of the latest one.
+/// Follows the replicas' epoch proofs to the latest epoch (membership period), and finds that
+/// epoch's highest stable checkpoint.
 ///
-/// If the replay has no state, it needs a checkpoint to continue from, so only one beyond its
-/// current sequence number is returned.
+/// If the replay has no state, it will skip ahead to the returned checkpoint. In that case, we only
+/// accept a checkpoint beyond the sequence number that the replay has reached.
 pub(super) async fn find_checkpoint(
     sources: &mut Sources,
     replay: &mut Replay,
@@ -84,8 +86,9 @@ async fn ask_for_checkpoints(
             continue;
         };
 
-        // This may answer an earlier query, and we may have got its first epoch proofs from another
-        // replica since then. We skip those proofs and use the rest.
+        // The response begins with the proofs of all epochs after the epoch named in the query. If
+        // the query is old, we might have learned some of those epochs from another replica since
+        // then, so we skip their proofs.
         let Some(known) = epoch.number().0.checked_sub(after.0) else { continue };
         for record in records.into_iter().skip(known as usize) {
             let seq = match &record {
@@ -181,7 +184,7 @@ struct Download<'a> {
     progress_at: Instant,
 }
 
-/// A query that is neither answered nor late.
+/// A query that is still waiting for its answer, and has not timed out.
 struct OpenQuery {
     to: ReplicaId,
     path: Path,
@@ -222,9 +225,9 @@ impl Download<'_> {
         self.open.push(OpenQuery { to, path, sent: Instant::now() });
     }
 
-    /// Handles an answer if one arrives soon. The waiting time is added to the totals of the
-    /// replicas that we are waiting for. We prefer replicas with a low total, so a slow replica is
-    /// asked less often (TR-5).
+    /// Waits briefly for an answer, and handles it. We keep a total of how long each replica has
+    /// made us wait, and add this wait for every replica that owes us an answer. Replicas with a
+    /// low total are asked first, so a slow replica is asked less often (TR-5).
     async fn take_next_answer(&mut self) -> Result<(), LedgerError> {
         let began = Instant::now();
         let members = self.sources.committee();
@@ -286,9 +289,9 @@ impl Download<'_> {
             self.replay.apply(record.clone())?;
             (self.save)(&record)?;
 
-            // If a quorum says that it has deleted the state, those that still send it may all be
-            // faulty. They could keep us here by sending one node of the Merkle tree at a time, so
-            // their parts no longer count as progress.
+            // Once a quorum of replicas has deleted the state, the replicas that still send parts
+            // might all be faulty. They could prolong the download by sending one node of the
+            // Merkle tree at a time, so their parts no longer restart its timeout.
             if self.gone.len() < self.sources.committee().quorum() {
                 self.progress_at = Instant::now();
             }

@@ -10,8 +10,9 @@ const MAX_CLOCK_DRIFT_MS: u128 = 5_000;
 /// Converts between tokio's time and that of the session, which counts from the client's start.
 pub(super) struct Clock {
     began: tokio::time::Instant,
-    /// How far the wall clock was ahead of this monotonic clock at the start or after the last
-    /// detected suspension, in milliseconds.
+    /// The difference between the wall clock and this monotonic clock, in milliseconds. It is
+    /// measured when the client starts, and again whenever we detect that the machine was
+    /// suspended.
     offset: i128,
 }
 

@@ -62,8 +62,9 @@ impl Connections {
     /// Returns an error if a quorum of members refuses this client's key. Other refusals don't
     /// count, because they may be temporary or come from replicas that are not members.
     pub(super) fn revocation(&self, committee: Committee) -> Option<Error> {
-        // Before the first connection, our list of members may be out of date. So we ignore the
-        // refusals as long as the other replicas could still form a quorum.
+        // Until we have connected once, our list of members might be out of date, and the refusals
+        // might come from former members. So we ignore the refusals as long as the replicas that
+        // have not refused could still form a quorum.
         if !self.was_connected() && self.is_quorum_left(committee) {
             return None;
         }

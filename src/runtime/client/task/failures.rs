@@ -41,8 +41,9 @@ impl ClientTask {
     /// Returns whether the client has never had a connection. If so, this discards all queued
     /// messages.
     ///
-    /// Otherwise a connection that opens later could deliver a request whose caller was told that
-    /// nothing was sent. The session will resend the requests whose callers are still waiting.
+    /// We discard them because callers are about to be told that nothing was sent, so a connection
+    /// that opens later must not deliver their requests. The session will resend the requests of
+    /// any callers that are still waiting.
     fn discard_if_never_connected(&mut self) -> bool {
         if !self.connections.was_connected() {
             drop(self.session.take_outgoing());
@@ -74,9 +75,9 @@ impl ClientTask {
     /// Fails all requests at once if a quorum refuses this client, and the remaining replicas could
     /// not form a quorum.
     ///
-    /// Fewer refusals prove nothing, because those replicas may be lagging or faulty. We also wait
-    /// until every connection has finished its first attempt. The refusals may come from replicas
-    /// that were replaced, and reaching one current member is enough to learn of the others.
+    /// Fewer refusals prove nothing, because the refusing replicas might be lagging or faulty. We
+    /// also wait until every connection has finished its first attempt: the refusals might come
+    /// from former members, and a single current member could still tell us the new membership.
     pub(super) fn check_refusals(&mut self) {
         let reasons = self.connections.refusals();
         let quorum = self.session.epoch().committee().quorum();

@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, watch};
 /// these answers only to notice replicas that lie.
 const MAX_LATE_WAIT: Duration = Duration::from_millis(50);
 
-/// What the client knows about the behaviour of the replicas.
+/// Tracks misbehaviour by the replicas: wrong answers, and offences such as flooding the client.
 #[derive(Default)]
 pub(crate) struct Conduct {
     /// Wrong answers per replica since the client was created, shared with its handles.

@@ -10,7 +10,7 @@ use quorate_session::outcome::Ticket;
 use quorate_state::clients;
 use std::sync::Arc;
 
-/// The members that the client knows.
+/// The client's knowledge of which replicas currently form the cluster.
 pub(crate) struct Membership {
     /// The latest epoch that the client has verified, shared with the client's handles. An epoch is
     /// a period with a fixed membership.
@@ -18,11 +18,10 @@ pub(crate) struct Membership {
     /// Where the proofs of new epochs are saved.
     pub(crate) cluster_file: Option<FileFollower>,
     followed: Epoch,
-    /// Whether a quorum of the followed epoch's members has ever confirmed that the epoch is
-    /// current.
+    /// Whether the epoch `followed` has been confirmed as current by a quorum of its members.
     is_confirmed: bool,
-    /// The latest read that the client has sent, while idle, only to learn whether the membership
-    /// has changed.
+    /// An idle client sends reads just to learn whether the membership has changed. This is the
+    /// ticket of the latest such read.
     check: Option<Ticket>,
 }
 

@@ -91,10 +91,10 @@ impl ClientTask {
             observer(from, &message);
         }
 
-        // The abuse detector suspects a replica that sends far more than the others, so it must not
-        // see differences that this client has asked for. We request ledger records from single
-        // replicas, so those are not counted. Only some replicas send large watch events in full,
-        // so a digest counts as much as its full event.
+        // The abuse detector suspects a replica that sends far more than the others, so we must not
+        // count extra traffic that we asked for. Ledger records count as nothing, because we
+        // request them from one replica at a time. For a large watch event, some replicas send the
+        // event and the others only its digest, so we count the digest at the size of the event.
         let charged = match message {
             ToClient::Ledger(nonce, response) => {
                 self.ledger_queries.on_response(from, nonce, response);
@@ -123,8 +123,9 @@ impl ClientTask {
         }
     }
 
-    /// Judges the sender of an oversized frame, if this is the outcome of
-    /// [`ClientTask::check_limit`].
+    /// If `ticket` is the read that [`ClientTask::check_limit`] started, we now know whether our
+    /// size limit was out of date. The sender of the oversized frame is disconnected if the frame
+    /// also exceeds the limit of the current epoch.
     pub(super) fn on_limit_checked(&mut self, ticket: Ticket, outcome: &TicketOutcome) {
         let Some(frame) = self.conduct.oversized.take_if(|frame| frame.check == ticket) else {
             return;

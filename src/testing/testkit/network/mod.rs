@@ -1,8 +1,8 @@
 //! A network that a test can delay and partition.
 //!
-//! Each replica and client gets its own copy of the cluster file, in which each replica's address
-//! is that of a dedicated TCP relay. Every relay thus serves one known pair of caller and replica,
-//! and does not need to understand the encrypted traffic.
+//! Each replica and client gets its own copy of the cluster file. In that copy, the address of
+//! every other replica points to a dedicated TCP relay. Every relay thus serves one known pair of
+//! caller and replica, and does not need to understand the encrypted traffic.
 
 mod relay;
 
