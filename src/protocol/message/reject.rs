@@ -5,7 +5,7 @@
 /// effect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Reject {
-    // Found by the verifier, without state.
+    // The verifier detects the following faults, for which it needs only the message.
     /// The bytes are not the canonical encoding of a message.
     Malformed,
     /// The author is not a member of the epoch.
@@ -36,7 +36,7 @@ pub enum Reject {
     /// number beyond that end, or certifies another final state.
     ContradictsClusterFile,
 
-    // Found by the replica, with its state.
+    // The replica detects the following faults, because that takes its state.
     /// The message was forwarded, but this kind of message is accepted only from its author.
     NotFromAuthor,
     /// The message names this replica as its author.

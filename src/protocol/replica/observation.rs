@@ -15,8 +15,8 @@ use quorate_message::{ActiveEpoch, Batch, BatchItem, CommitCertificate, Verified
 use quorate_pbft::{Agreement, Certificates, Views};
 use std::collections::BTreeSet;
 
-/// A backup holds unexecuted proposals of at most this many full batches (NC-13). The limit does
-/// not hinder a correct primary, which has less than that in progress.
+/// The unexecuted proposals that a backup holds may take as many bytes as this many batches of the
+/// maximum size (NC-13). A correct primary has less than that in progress, so it is not hindered.
 const MAX_HELD_BATCHES: u64 = 4;
 
 /// A backup votes ahead of its execution only while the unexecuted batches hold at most this many

@@ -1,9 +1,10 @@
 //! Refuses a proposal that misstates the state (GV-2).
 //!
-//! A proposal repeats the values that it replaces, so that an administrator who is offline can see
-//! what it does. Some of these values also decide who must approve. A faulty proposer may state
-//! anything, so we check the values when the proposal is opened. Once is enough, because the
-//! proposal becomes stale if one of them changes later (GV-8).
+//! A proposal to change the cluster repeats the values that it replaces, so that an administrator
+//! can see its effect even on a machine without access to the cluster. Some of these values also
+//! decide who must approve. A faulty proposer may state anything, so we check the values when the
+//! proposal is first submitted. Once is enough, because the proposal becomes stale if one of them
+//! changes later (GV-8).
 
 use crate::next_epoch::NextEpoch;
 use quorate_core::name::Name;

@@ -568,9 +568,10 @@ impl Pool {
         due.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Returns an unproposed item that the primary has asked for after we offered it the item's ID
-    /// at the time `offered`, and marks the item as forwarded. Returns `None` if the item was never
-    /// offered, or has already been forwarded since that offer.
+    /// Hands out an unproposed item for the primary, at most once for each offer.
+    ///
+    /// At the time `offered`, we told the primary that we have this item, and the primary has now
+    /// asked for it. Returns `None` if the item was never offered, or has been forwarded since.
     pub(super) fn forward(
         &mut self,
         key: ItemKey,

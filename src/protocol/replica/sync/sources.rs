@@ -29,9 +29,8 @@ const FIRST_BYTES: usize = 512 << 10;
 /// of that size.
 const DECAY_DIVISOR: usize = 8;
 
-/// A slow response from a peer suggests that our own network link might be slow. We remember a
-/// response time for this multiple of its length: a response that took 1 s affects our timeouts for
-/// the next 10 s.
+/// A slow response from a peer suggests that our own network link might be slow. The slower it
+/// was, the longer we remember it: a response that took 1 s affects our timeouts for the next 10 s.
 const MEMORY_FACTOR: u64 = 10;
 
 /// While data keeps arriving, a download's timeout is extended by at most this many times the
