@@ -41,7 +41,8 @@ fn member_request_is_refused_if_tampered_swapped_or_for_another_cluster() {
         fs::write(&path, tampered.to_text()).expect("a writable disk");
         refused(4, &own, "was changed after it was signed");
     }
-    for (address, complaint) in [("db5:7100", "--fingerprint differs"), ("\x1b ", r#""\x1b\x20""#)]
+    for (address, complaint) in
+        [("db5:7100", "--fingerprint does not match"), ("\x1b ", r#""\x1b\x20""#)]
     {
         let swapped = ReplicaRequest::new(request.id, address.into(), id, &thief);
         fs::write(&path, swapped.to_text()).expect("a writable disk");

@@ -76,6 +76,8 @@ mod metrics {
         missing.retain(|name| name != "quorate_longest_wait_seconds");
         // Likewise, `operation::health` has the test with a waiting proposal.
         missing.retain(|name| name != "quorate_proposal_waiting");
+        // And `operation::incidents` has the test with evidence.
+        missing.retain(|name| name != "quorate_evidence_against");
         until("a replica exports all metrics", async || {
             remove_exported(&mut missing, cluster.node(1).admin_address());
             missing.is_empty()
