@@ -206,7 +206,7 @@ fn replace_party(hosts: &Hosts) {
     approve(hosts, "acme", "cora/1");
     let executed = approve(hosts, "bolt", "cora/1");
     hosts.send("acme/etc/config/cluster.toml", "echo/cluster.toml");
-    let join = after(&executed, "host of echo: quorate ").replace("DIR", "etc");
+    let join = after(&executed, "host of echo: quorate ").replace("/etc/quorate", "etc");
     hosts.run("echo", 0, &format!("{join} --admin-port {admin_port}"));
 }
 

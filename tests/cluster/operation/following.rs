@@ -315,7 +315,7 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
 
     pass_checkpoint(&processes).await;
     let error = run(&processes, 1, "ledger follow ledger --once");
-    let expected = format!("after number {};", audit.replay().reached());
+    let expected = format!("after number {},", audit.replay().reached());
     assert!(error.contains(&expected) && error.contains("--allow-gap"), "{error}");
     run(&processes, 0, "ledger follow ledger --once --allow-gap");
     let (_, gaps) = verify(&cluster, &directory);
