@@ -171,7 +171,8 @@ describe('the console of a demo', () => {
     await proposal.getByRole('button', { name: 'Show diff' }).click();
     await proposal.locator('.diff').first().waitFor();
     assert.match((await proposal.locator('ins').allTextContents()).join('\n'), /may read and write keys under "prices\/"/);
-    assert.doesNotMatch(await page.locator('main').textContent(), /nobody/);
+    // Every replica belongs to a party, and so does every client except client-0.
+    assert.doesNotMatch(await page.locator('main').textContent(), /nobody(?!0client-0 \([^)]*\)(?!,))/);
     assert.match(await proposal.locator('table').textContent(), /bolt1bolt/);
     assert.match(await proposal.locator('.command code').textContent(), /proposal approve/);
     await checkLayout(page, 'governance');
