@@ -173,8 +173,15 @@ describe('the console of a demo', () => {
     assert.match((await proposal.locator('ins').allTextContents()).join('\n'), /may read and write keys under "prices\/"/);
     // Every replica belongs to a party, and so does every client except client-0.
     assert.doesNotMatch(await page.locator('main').textContent(), /nobody(?!0client-0 \([^)]*\)(?!,))/);
-    assert.match(await proposal.locator('table').textContent(), /bolt1bolt/);
     assert.match(await proposal.locator('.command code').textContent(), /proposal approve/);
+
+    // The parties' powers appear only in a proposal that changes them, unlike the demo's own.
+    assert.equal(await proposal.locator('table').count(), 0);
+    const cwd = join(directory, 'demo');
+    await runQuorate(cwd, 'client rights dune --add rw:reports/ --admin-key keys/admin-dune.key');
+    const grant = page.locator('.proposal', { hasText: 'dune/1' });
+    await grant.getByRole('button', { name: 'Show diff' }).click();
+    assert.match(await grant.locator('table').textContent(), /dune1dune/);
     await checkLayout(page, 'governance');
   });
 
