@@ -226,6 +226,11 @@ class Story:
         self.guide("backup.md").follow("Copy the backups to another machine", "Verify the copies")
         self.guide("monitoring.md").follow("Check the cluster from a client")
 
+    def prepare_for_production(self):
+        checks = ["Size the hosts", "Synchronise the clocks", "Protect the keys", "Check what each client may do"]
+        if "/admin" in self.guide("production.md").follow(*checks).output:
+            raise TutorialError("the founding has left an admin key on the replica's host")
+
     def overlook_a_proposal(self):
         self.is_approving = True
         guide = self.guide("proposals.md").follow("Propose the change")
@@ -406,6 +411,7 @@ class Story:
 
     def chapters(self):
         """The chapters after the cluster is set up. Only the upgrade needs the packages."""
+        yield self.prepare_for_production
         yield self.overlook_a_proposal
         yield self.renew_each_kind_of_key
         yield self.lose_a_first_client
