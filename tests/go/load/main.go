@@ -1,4 +1,4 @@
-// A closed-loop load for etcd and CometBFT: each client has its own connections, and sends
+// A closed-loop load for etcd and for ../peers: each client has its own connections, and sends
 // its next request as soon as it has a response. Prints one JSON object. `cargo xtask compare` runs it.
 package main
 
@@ -14,9 +14,9 @@ import (
 )
 
 var (
-	system       = flag.String("system", "etcd", "etcd or cometbft")
+	system       = flag.String("system", "etcd", "etcd, or peer for the store on CometBFT or SmartBFT")
 	operation    = flag.String("operation", "put", "put; for etcd also get, mixed, list, update, contended-update, renew, txn, watch or fan-out")
-	server       = flag.String("server", "127.0.0.1:2379", "host:port; for cometbft, those of all validators, separated by commas")
+	server       = flag.String("server", "127.0.0.1:2379", "host:port; for a peer, those of all servers, separated by commas")
 	clients      = flag.Int("clients", 16, "number of clients")
 	keys         = flag.Int("keys", 10000, "number of keys")
 	pause        = flag.Duration("pause", 0, "time between a response and the next request")
@@ -64,9 +64,9 @@ func chooseSystem() (connect func(number int) (client, error), createKeys func()
 	switch *system {
 	case "etcd":
 		return connectEtcd, createEtcdKeys
-	case "cometbft":
+	case "peer":
 		// Its puts create their keys.
-		return connectCometBFT, func() error { return nil }
+		return connectSigning, func() error { return nil }
 	}
 	fail("unknown system %q; -help lists the systems", *system)
 	return nil, nil

@@ -1,10 +1,10 @@
 //! The running servers of one system. Dropping it kills them.
 
-use super::cometbft::Tuning;
 use super::network::{Links, Service};
+use super::peers::Tuning;
 use super::rows::{Case, System};
 use super::tools::Tools;
-use super::{cometbft, etcd, quorate};
+use super::{etcd, peers, quorate};
 use crate::Result;
 use crate::cluster::Cluster;
 use crate::process::{Server, supervised};
@@ -28,11 +28,11 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    /// Does not wait, so that several systems can start together. Only CometBFT needs a tuning.
+    /// Does not wait, so that several systems can start together. Only a peer needs a tuning.
     pub fn start(
         tools: &Tools,
         system: System,
-        tuning: Option<Tuning>,
+        tuning: Option<&Tuning>,
         case: Case,
         links: Links,
         directory: PathBuf,
@@ -41,8 +41,8 @@ impl Deployment {
         let mut new =
             Self { system, links, directory, servers: Vec::new(), cluster: None, proxy: None };
         match system {
-            System::CometBft => {
-                cometbft::start(&mut new, tools, tuning.ok_or("CometBFT needs a tuning")?)?
+            System::Peer(peer) => {
+                peers::start(&mut new, tools, peer, tuning.ok_or("a peer needs a tuning")?)?
             }
             System::Etcd => etcd::start(&mut new, tools)?,
             System::Native => quorate::start_for_bench(&mut new, tools, case)?,
@@ -80,7 +80,7 @@ impl Deployment {
         loop {
             self.require_running()?;
             let port = match self.system {
-                System::CometBft => cometbft::ready_port(self.links),
+                System::Peer(_) => peers::ready_port(self.links),
                 System::Etcd => etcd::leader_port(self.links),
                 System::Gateway(_) | System::ColdGateway | System::Native => {
                     quorate::ready_port(self)

@@ -2,9 +2,9 @@
 //! load, round after round, so that other load on the machine affects all of them alike.
 
 use super::Options;
-use super::cometbft::{self, Tuning};
 use super::deployment::Deployment;
 use super::network::{Links, Ports, Service};
+use super::peers::{self, Tuning};
 use super::quorate;
 use super::results::Results;
 use super::rows::{Case, Failure, Row, Selection, System};
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// How long CometBFT runs with each tuning, before the best one is measured.
+/// How long a peer runs with each tuning, before the best one is measured.
 const TUNING_DURATION: Duration = Duration::from_secs(3);
 
 /// A measurement in which a node fails lasts at least this long. The failure comes in the middle.
@@ -180,24 +180,22 @@ impl Comparison {
         self.directory.join(case.name()).join(system.name())
     }
 
-    fn start(&mut self, case: Case, system: System, tuning: Option<Tuning>) -> Result<Deployment> {
+    fn start(&mut self, case: Case, system: System, tuning: Option<&Tuning>) -> Result<Deployment> {
         let first_port = self.ports.next_block()?;
         let links =
             Links { network: case.network, extra_delay_us: self.extra_delay_us, first_port };
         Deployment::start(&self.tools, system, tuning, case, links, self.directory_of(case, system))
     }
 
-    /// Finds CometBFT's best tuning for this case.
+    /// Finds a peer's best tuning for this case.
     fn tune(&mut self, case: Case, contender: &mut Contender) -> Result {
-        if contender.system != System::CometBft {
-            return Ok(());
-        }
+        let Some(peer) = contender.system.peer() else { return Ok(()) };
         let mut best_score = f64::NEG_INFINITY;
-        for tuning in Tuning::candidates(case) {
-            let mut deployment = self.start(case, System::CometBft, Some(tuning))?;
+        for tuning in peer.tunings(case) {
+            let mut deployment = self.start(case, contender.system, Some(&tuning))?;
             let report = self.run(case, &mut deployment, TUNING_DURATION, true);
             deployment.remove()?;
-            // A timeout that is too short for this machine can stop CometBFT.
+            // A timeout that is too short for this machine can stop the peer.
             let score = report.ok().and_then(|report| Tuning::score(case, &report));
             let score = score.unwrap_or(f64::NEG_INFINITY);
             eprintln!("  trying {}: {:.0}", tuning.describe(), score.abs());
@@ -206,18 +204,18 @@ impl Comparison {
                 contender.tuning = Some(tuning);
             }
         }
-        contender.tuning.map(drop).ok_or("no tuning has worked".into())
+        contender.tuning.as_ref().map(drop).ok_or("no tuning has worked".into())
     }
 
     fn measure_round(&mut self, case: Case, contender: &mut Contender, round: u32) -> Result {
         let system = contender.system;
         let mut deployment = match contender.deployment.take() {
             Some(running) => running,
-            None => self.start(case, system, contender.tuning)?,
+            None => self.start(case, system, contender.tuning.as_ref())?,
         };
         let mut sample = self.run(case, &mut deployment, self.duration_of(case), round == 0)?;
         sample["primary"] = quorate::primary(&deployment).into();
-        sample["tuning"] = contender.tuning.map(Tuning::describe).into();
+        sample["tuning"] = contender.tuning.as_ref().map(Tuning::describe).into();
         sample["busiest_cpu_us_per_operation"] = busiest_node(&sample, system).into();
         if system.is_new_in_each_round() {
             deployment.remove()?;
@@ -267,10 +265,10 @@ impl Comparison {
         duration: Duration,
         is_first: bool,
     ) -> Command {
-        let protocol = if deployment.system == System::CometBft { "cometbft" } else { "etcd" };
+        let protocol = if deployment.system.peer().is_some() { "peer" } else { "etcd" };
         let warm_up = self.warm_up;
         let server = match deployment.system {
-            System::CometBft => cometbft::addresses(deployment.links, Service::Clients),
+            System::Peer(_) => peers::addresses(deployment.links, Service::Clients),
             _ => format!("127.0.0.1:{port}"),
         };
         let mut load = supervised(&self.tools.load);
@@ -389,12 +387,13 @@ mod tests {
     use crate::compare::rows::select;
 
     #[test]
-    fn cometbft_is_measured_without_idle_clusters_running() {
-        let sections = ["cometbft", "loopback", "20ms", "native"].map(String::from);
+    fn peers_are_measured_without_idle_clusters_running() {
+        let sections = ["smartbft", "cometbft", "loopback", "20ms", "native"].map(String::from);
         let plan = plan(&select(&sections).unwrap().rows);
 
-        let with_cometbft = plan.iter().filter(|(_, systems)| systems.contains(&System::CometBft));
-        let company: Vec<_> = with_cometbft.flat_map(|(_, systems)| systems).collect();
+        let has_peer = |systems: &[System]| systems.iter().any(|system| system.peer().is_some());
+        let with_peer = plan.iter().filter(|(_, systems)| has_peer(systems));
+        let company: Vec<_> = with_peer.flat_map(|(_, systems)| systems).collect();
         assert!(!company.is_empty());
         assert!(company.iter().all(|system| system.is_new_in_each_round()));
     }

@@ -1,14 +1,14 @@
-//! Compares Quorate with four validators of CometBFT, and with three nodes of etcd: on one
+//! Compares Quorate with four servers of SmartBFT or CometBFT, and with three nodes of etcd: on one
 //! machine, with syncs, under the same closed-loop load. `tests/go/load` generates the load, and
 //! `tests/go/delay` simulates distances. Only [`slow_links`] needs separate hosts.
 
 mod chart;
-mod cometbft;
 mod deployment;
 mod etcd;
 mod measure;
 mod network;
 mod page;
+mod peers;
 mod quorate;
 mod results;
 mod rows;
@@ -27,14 +27,14 @@ use rows::{Section, Selection};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
-/// Compare throughput and latency with CometBFT and etcd
+/// Compare throughput and latency with SmartBFT, CometBFT and etcd
 #[derive(Args)]
 pub struct Options {
     /// Sections (also extra), operations or rows, e.g. list,put-16,20ms/cold-get,catch-up
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "cometbft,loopback,20ms,native,scaling,regions,catch-up,primary-change"
+        default_value = "smartbft,cometbft,loopback,20ms,native,scaling,regions,catch-up,primary-change"
     )]
     only: Vec<String>,
     /// Repetitions of each measurement

@@ -1,12 +1,15 @@
 //! What is measured: the sections of the results, and their rows.
 
 use super::network::Network;
+use super::peers::Peer;
 use super::slow_links::Experiment;
 use crate::Result;
 use crate::cluster::REPLICAS;
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Section {
+    SmartBft,
+    SmartBftDelayed,
     CometBft,
     CometBftDelayed,
     CometBftFailures,
@@ -20,7 +23,9 @@ pub enum Section {
 }
 
 impl Section {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
+        Self::SmartBft,
+        Self::SmartBftDelayed,
         Self::CometBft,
         Self::CometBftDelayed,
         Self::CometBftFailures,
@@ -34,6 +39,8 @@ impl Section {
 
     pub fn name(self) -> &'static str {
         match self {
+            Self::SmartBft => "smartbft-loopback",
+            Self::SmartBftDelayed => "smartbft-20ms",
             Self::CometBft => "cometbft-loopback",
             Self::CometBftDelayed => "cometbft-20ms",
             Self::CometBftFailures => "cometbft-failures",
@@ -48,6 +55,8 @@ impl Section {
 
     pub fn title(self) -> &'static str {
         match self {
+            Self::SmartBft => "SmartBFT on loopback",
+            Self::SmartBftDelayed => "SmartBFT with 20 ms round trips",
             Self::CometBft => "CometBFT on loopback",
             Self::CometBftDelayed => "CometBFT with 20 ms round trips",
             Self::CometBftFailures => "CometBFT with a failed node",
@@ -63,8 +72,9 @@ impl Section {
     /// The system that Quorate is compared with.
     pub fn baseline(self) -> Option<System> {
         match self {
+            Self::SmartBft | Self::SmartBftDelayed => Some(System::Peer(Peer::SmartBft)),
             Self::CometBft | Self::CometBftDelayed | Self::CometBftFailures => {
-                Some(System::CometBft)
+                Some(System::Peer(Peer::CometBft))
             }
             Self::Scaling => None,
             _ => Some(System::Etcd),
@@ -74,12 +84,12 @@ impl Section {
     /// `quorate bench` knows the CPU time of replicas only if it has started them. It cannot start
     /// them behind a delay, or let one fail.
     pub fn has_cpu_times(self) -> bool {
-        !matches!(self, Self::CometBftDelayed | Self::CometBftFailures)
+        !matches!(self, Self::SmartBftDelayed | Self::CometBftDelayed | Self::CometBftFailures)
     }
 
     fn network(self) -> Network {
         match self {
-            Self::Delayed | Self::CometBftDelayed => Network::Delayed,
+            Self::Delayed | Self::SmartBftDelayed | Self::CometBftDelayed => Network::Delayed,
             Self::Regions => Network::Regions,
             _ => Network::Loopback,
         }
@@ -92,7 +102,7 @@ impl Section {
                 operation,
                 clients,
                 failure: None,
-                is_against_cometbft: self.baseline() == Some(System::CometBft),
+                peer: self.baseline().and_then(System::peer),
             };
             clients.iter().map(|&count| Row { section: self, case: case(count), system }).collect()
         };
@@ -100,8 +110,12 @@ impl Section {
         let cold = |operation, clients| rows(System::ColdGateway, operation, clients);
         let native = |operation, clients| rows(System::Native, operation, clients);
         match self {
-            Self::CometBft => [native(PUT, &[1, 16, 256]), native(MEDIUM_PUT, &[64])].concat(),
-            Self::CometBftDelayed | Self::Native => native(PUT, &[1, 16, 256]),
+            Self::SmartBft | Self::CometBft => {
+                [native(PUT, &[1, 16, 256]), native(MEDIUM_PUT, &[64])].concat()
+            }
+            Self::SmartBftDelayed | Self::CometBftDelayed | Self::Native => {
+                native(PUT, &[1, 16, 256])
+            }
             Self::CometBftFailures => {
                 let healthy = native(PUT, &[16])[0];
                 let with = |failure| Case { failure: Some(failure), ..healthy.case };
@@ -150,17 +164,24 @@ pub enum System {
     ColdGateway,
     /// Quorate's own client.
     Native,
-    CometBft,
+    Peer(Peer),
     Etcd,
 }
 
 impl System {
+    pub fn peer(self) -> Option<Peer> {
+        match self {
+            Self::Peer(peer) => Some(peer),
+            _ => None,
+        }
+    }
+
     pub fn name(self) -> String {
         match self {
             Self::Gateway(replicas) => format!("gateway-{replicas}"),
             Self::ColdGateway => "cold-gateway".into(),
             Self::Native => "native".into(),
-            Self::CometBft => "cometbft".into(),
+            Self::Peer(peer) => peer.name().into(),
             Self::Etcd => "etcd".into(),
         }
     }
@@ -168,7 +189,7 @@ impl System {
     pub fn product(self) -> &'static str {
         match self {
             Self::Gateway(_) | Self::ColdGateway | Self::Native => "Quorate",
-            Self::CometBft => "CometBFT",
+            Self::Peer(peer) => peer.product(),
             Self::Etcd => "etcd",
         }
     }
@@ -177,16 +198,16 @@ impl System {
     pub fn nodes(self) -> u16 {
         match self {
             Self::Gateway(replicas) => replicas,
-            Self::ColdGateway | Self::Native | Self::CometBft => REPLICAS,
+            Self::ColdGateway | Self::Native | Self::Peer(_) => REPLICAS,
             Self::Etcd => 3,
         }
     }
 
-    /// Whether each round gets a new cluster, which runs only during that round. These two meet
+    /// Whether each round gets a new cluster, which runs only during that round. These meet
     /// failures, which no cluster should carry into its next round. An idle CometBFT also polls,
     /// and would take CPU time from the others.
     pub fn is_new_in_each_round(self) -> bool {
-        matches!(self, Self::Native | Self::CometBft)
+        matches!(self, Self::Native | Self::Peer(_))
     }
 }
 
@@ -267,14 +288,14 @@ pub struct Case {
     pub operation: Operation,
     pub clients: u32,
     pub failure: Option<Failure>,
-    /// Keeps this case apart from the same load against etcd. Otherwise, etcd and a gateway would
-    /// idle beside CometBFT, which suffers more from that than Quorate does.
-    is_against_cometbft: bool,
+    /// Keeps this case apart from the same load against other systems. Otherwise, etcd and a
+    /// gateway would idle beside the peer, which suffers more from that than Quorate does.
+    peer: Option<Peer>,
 }
 
 impl Case {
     pub fn name(self) -> String {
-        let prefix = if self.is_against_cometbft { "cometbft-" } else { "" };
+        let prefix = self.peer.map(|peer| format!("{}-", peer.name())).unwrap_or_default();
         format!("{prefix}{}/{}", self.network.name(), self.load())
     }
 

@@ -1,6 +1,7 @@
 //! The results as Markdown.
 
 use super::network::{REGION_ROUND_TRIPS, REGIONS};
+use super::peers::Peer;
 use super::results::Results;
 use super::rows::{LARGE_PUT, Row, Section, System, UPDATE};
 
@@ -17,9 +18,8 @@ pub fn render(results: &Results, section: Section, rows: &[Row]) -> String {
     paragraphs.push(table(header(section), rows.iter().map(|&row| cells(results, row))));
     let large_puts = rows.iter().filter(|row| [LARGE_PUT, UPDATE].contains(&row.case.operation));
     paragraphs.extend(large_puts.map(|&row| write_amplification(results, row)));
-    if section.baseline() == Some(System::CometBft) {
-        paragraphs.push(tunings(results, rows));
-    }
+    let peer = section.baseline().and_then(System::peer);
+    paragraphs.extend(peer.map(|peer| tunings(results, peer, rows)));
     paragraphs.join("\n\n")
 }
 
@@ -57,13 +57,14 @@ fn cells(results: &Results, row: Row) -> Vec<String> {
     cells
 }
 
-fn tunings(results: &Results, rows: &[Row]) -> String {
+fn tunings(results: &Results, peer: Peer, rows: &[Row]) -> String {
     let lines = rows.iter().map(|row| {
-        let tuning = results.text(row.case, System::CometBft, "tuning");
+        let tuning = results.text(row.case, System::Peer(peer), "tuning");
         format!("- {}: {}", row.label(), tuning.unwrap_or("none"))
     });
     let list = lines.collect::<Vec<_>>().join("\n");
-    format!("<details><summary>CometBFT's best settings</summary>\n\n{list}\n\n</details>")
+    let product = peer.product();
+    format!("<details><summary>{product}'s best settings</summary>\n\n{list}\n\n</details>")
 }
 
 /// The ratio of the medians, and the lowest and highest ratio of a round.

@@ -1,7 +1,7 @@
 //! The binaries that a comparison needs, and a description of them and of the machine.
 
 use super::Options;
-use super::cometbft;
+use super::peers::{self, Peer};
 use super::rows::{Selection, System};
 use super::slow_links::{self, Experiment};
 use crate::Result;
@@ -19,7 +19,8 @@ const HOW_TO_GET_ETCD: &str = "leave out --etcd to build etcd from source";
 
 pub struct Tools {
     pub quorate: PathBuf,
-    pub cometbft: PathBuf,
+    /// Has the programs of the peers.
+    directory: PathBuf,
     pub etcd: PathBuf,
     pub load: PathBuf,
     pub delay: PathBuf,
@@ -39,11 +40,10 @@ impl Tools {
             return Err("Go is missing; install Go 1.26 or later".into());
         }
         let etcd = options.etcd.clone().unwrap_or(directory.join("etcd"));
-        let cometbft = directory.join("cometbft");
         let mut versions = Vec::new();
-        if needs(System::CometBft) {
-            build_go(cometbft::MODULE, ".", &cometbft)?;
-            versions.push(format!("CometBFT {}", cometbft_version()?));
+        for peer in Peer::ALL.into_iter().filter(|&peer| needs(System::Peer(peer))) {
+            build_go(peers::MODULE, &format!("./{}", peer.name()), &directory.join(peer.name()))?;
+            versions.push(format!("{} {}", peer.product(), library_version(peer)?));
         }
         if !options.no_etcd && (needs(System::Etcd) || has_catch_up) {
             if options.etcd.is_none() {
@@ -56,7 +56,11 @@ impl Tools {
         versions.insert(0, format!("Quorate {}", version.split_whitespace().nth(1).unwrap_or("?")));
         build_go(GO_MODULE, "./load ./delay", directory)?;
         let [load, delay] = ["load", "delay"].map(|tool| directory.join(tool));
-        Ok(Self { quorate, cometbft, etcd, load, delay, versions })
+        Ok(Self { quorate, directory: directory.to_owned(), etcd, load, delay, versions })
+    }
+
+    pub fn peer(&self, peer: Peer) -> PathBuf {
+        self.directory.join(peer.name())
     }
 
     /// The real round trip through the delay proxy when 20 ms are configured, in milliseconds.
@@ -65,10 +69,10 @@ impl Tools {
     }
 }
 
-fn cometbft_version() -> Result<String> {
+fn library_version(peer: Peer) -> Result<String> {
     let mut list = Command::new("go");
-    list.words("list -m -f {{.Version}} github.com/cometbft/cometbft");
-    Ok(list.current_dir(cometbft::MODULE).read()?.trim().trim_start_matches('v').to_owned())
+    list.words("list -m -f {{.Version}}").arg(peer.library());
+    Ok(list.current_dir(peers::MODULE).read()?.trim().trim_start_matches('v').to_owned())
 }
 
 fn etcd_version(etcd: &Path, minimum: &str) -> Result<String> {

@@ -13,41 +13,41 @@ import (
 	"time"
 )
 
-// A client of ../cometbft. Like Quorate's own client, it signs each request, and believes the
-// replies of two validators of four.
-type cometBFTClient struct {
+// A client of ../peers/store. Like Quorate's own client, it signs each request, and believes the
+// replies of two servers of four.
+type signingClient struct {
 	signer      ed25519.PrivateKey
 	public      ed25519.PublicKey
 	connections []net.Conn
 	// The number of the latest request.
 	number uint64
-	// The numbers that the validators have executed, each once from each validator.
+	// The numbers that the servers have executed, each once from each server.
 	replies chan uint64
 }
 
-const cometBFTReplies = 2
+const neededReplies = 2
 
-// Leaves out the validators that are down.
-func connectCometBFT(int) (client, error) {
+// Leaves out the servers that are down.
+func connectSigning(int) (client, error) {
 	public, signer, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		return nil, err
 	}
-	c := &cometBFTClient{signer: signer, public: public, replies: make(chan uint64, 1024)}
+	c := &signingClient{signer: signer, public: public, replies: make(chan uint64, 1024)}
 	for _, address := range strings.Split(*server, ",") {
 		if connection, err := net.DialTimeout("tcp", address, requestTimeout); err == nil {
 			c.connections = append(c.connections, connection)
 			go c.readReplies(connection)
 		}
 	}
-	if len(c.connections) < cometBFTReplies {
-		return nil, errors.New("too few validators accept connections")
+	if len(c.connections) < neededReplies {
+		return nil, errors.New("too few servers accept connections")
 	}
 	c.sendToAll(public)
 	return c, nil
 }
 
-func (c *cometBFTClient) readReplies(connection net.Conn) {
+func (c *signingClient) readReplies(connection net.Conn) {
 	reader := bufio.NewReader(connection)
 	var number uint64
 	for binary.Read(reader, binary.BigEndian, &number) == nil {
@@ -55,7 +55,7 @@ func (c *cometBFTClient) readReplies(connection net.Conn) {
 	}
 }
 
-func (c *cometBFTClient) run(key int, value []byte) error {
+func (c *signingClient) run(key int, value []byte) error {
 	// The same values as in `quorate bench`. CometBFT's database compresses them.
 	value = bytes.Repeat([]byte("v"), len(value))
 	c.number++
@@ -64,23 +64,23 @@ func (c *cometBFTClient) run(key int, value []byte) error {
 	c.sendToAll(append(ed25519.Sign(c.signer, digest[:]), body...))
 
 	timeout := time.After(requestTimeout)
-	for missing := cometBFTReplies; missing > 0; {
+	for missing := neededReplies; missing > 0; {
 		select {
 		case number := <-c.replies:
 			if number == c.number {
 				missing--
 			}
 		case <-timeout:
-			return errors.New("too few validators have replied")
+			return errors.New("too few servers have replied")
 		}
 	}
 	return nil
 }
 
-func (c *cometBFTClient) sendToAll(body []byte) {
+func (c *signingClient) sendToAll(body []byte) {
 	frame := append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)
 	for _, connection := range c.connections {
-		// One validator may be dead. If more are, the request times out.
+		// One server may be dead. If more are, the request times out.
 		_, _ = connection.Write(frame)
 	}
 }

@@ -1,4 +1,4 @@
-package main
+package store
 
 import (
 	"bufio"
@@ -7,9 +7,10 @@ import (
 	"net"
 )
 
-// Takes requests over plain TCP, which costs far less than CometBFT's RPC server. A connection
-// begins with the client's public key. Each frame has its length before it.
-func (s *store) serve(address string, submit func(request)) error {
+// Serve takes requests over plain TCP, which costs far less than the RPC servers of CometBFT and
+// Fabric. A connection begins with the client's public key. The requests that it passes to arrive
+// have not been checked yet.
+func (s *Store) Serve(address string, arrive func(Request)) error {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		return err
@@ -19,14 +20,14 @@ func (s *store) serve(address string, submit func(request)) error {
 		if err != nil {
 			return err
 		}
-		go s.serveClient(connection, submit)
+		go s.serveClient(connection, arrive)
 	}
 }
 
-func (s *store) serveClient(connection net.Conn, submit func(request)) {
+func (s *Store) serveClient(connection net.Conn, arrive func(Request)) {
 	defer connection.Close()
 	reader := bufio.NewReaderSize(connection, 8<<10)
-	client, err := readFrame(reader)
+	client, err := ReadFrame(reader)
 	if err != nil {
 		return
 	}
@@ -37,14 +38,11 @@ func (s *store) serveClient(connection net.Conn, submit func(request)) {
 	s.lock.Unlock()
 
 	for {
-		put, err := readFrame(reader)
+		put, err := ReadFrame(reader)
 		if err != nil {
 			return
 		}
-		// The mempool would check one signature at a time. Here, all clients' are checked in parallel.
-		if s.admits(put) {
-			submit(put)
-		}
+		arrive(put)
 	}
 }
 
@@ -56,7 +54,8 @@ func sendReplies(connection net.Conn, replies <-chan []byte) {
 	}
 }
 
-func readFrame(reader io.Reader) ([]byte, error) {
+// ReadFrame reads a body that has its length before it.
+func ReadFrame(reader io.Reader) ([]byte, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(reader, length[:]); err != nil {
 		return nil, err

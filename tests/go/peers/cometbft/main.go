@@ -1,8 +1,4 @@
-// One of four validators of a key-value store on CometBFT, which `cargo xtask compare` measures.
-// ../load/cometbft.go is its client.
-//
-// It does as little as a durable store for signed requests can, so that its cost is that of
-// CometBFT. It is a module of its own, because no other test should depend on CometBFT's packages.
+// One of four validators that run ../store on CometBFT, for `cargo xtask compare`.
 package main
 
 import (
@@ -23,6 +19,8 @@ import (
 	"github.com/cometbft/cometbft/privval"
 	"github.com/cometbft/cometbft/proxy"
 	"github.com/cometbft/cometbft/types"
+
+	"quorate/tests/peers/store"
 )
 
 const validators = 4
@@ -39,6 +37,7 @@ var (
 	gossipSleep    = flag.Duration("gossip-sleep", time.Millisecond, "its peer_gossip_sleep_duration")
 	timeoutCommit  = flag.Duration("timeout-commit", 0, "its timeout_commit")
 	timeoutPropose = flag.Duration("timeout-propose", time.Second, "its timeout_propose")
+	gather         = flag.Duration("gather", 0, "how long to collect requests, in order to check their signatures together")
 )
 
 func main() {
@@ -56,13 +55,13 @@ func run() error {
 		}
 	}
 
-	store := newStore()
+	data := store.New()
 	validator, err := node.NewNode(
 		settings,
 		privval.NewFilePV(keyOf("validator", *id), settings.PrivValidatorKeyFile(), settings.PrivValidatorStateFile()),
 		&p2p.NodeKey{PrivKey: keyOf("node", *id)},
 		// Unlike the default, this lets CheckTx run while a block is executed.
-		proxy.NewConnSyncLocalClientCreator(store),
+		proxy.NewConnSyncLocalClientCreator(&application{store: data}),
 		genesis,
 		config.DefaultDBProvider,
 		node.DefaultMetricsProvider(settings.Instrumentation),
@@ -78,10 +77,11 @@ func run() error {
 	for validator.BlockStore().Height() == 0 {
 		time.Sleep(10 * time.Millisecond)
 	}
-	return store.serve(*clients, func(put request) {
+	// The mempool would check one signature at a time, so the store checks them first.
+	return data.Serve(*clients, data.Gather(*gather, func(put store.Request) {
 		// The mempool refuses a request that a block has brought first. That is no failure.
 		_ = validator.Mempool().CheckTx(types.Tx(put), nil, mempool.TxInfo{})
-	})
+	}))
 }
 
 // CometBFT's defaults suit a public network. These remove each wait and limit that a private one
