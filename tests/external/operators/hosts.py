@@ -128,9 +128,9 @@ class Host:
         files = network.directory / "hosts" / self.name
         root = files / "root"
         for part in OVERLAID:
-            for directory in ("root", "upper", "work"):
+            for directory in ("root", "upper", "scratch"):
                 (files / directory / part).mkdir(parents=True)
-            layers = f"lowerdir={network.image / part}:/{part},upperdir={files}/upper/{part},workdir={files}/work/{part}"
+            layers = f"lowerdir={network.image / part}:/{part},upperdir={files}/upper/{part},workdir={files}/scratch/{part}"
             run("mount", "-t", "overlay", "overlay", root / part, "-o", layers)
         for link in map(Path, ["/bin", "/sbin", "/lib", "/lib64"]):
             if link.is_symlink():
