@@ -40,8 +40,8 @@ impl Peer {
         }
     }
 
-    /// The Go module of the library.
-    pub fn library(self) -> &'static str {
+    /// The module of its consensus library, as `go.mod` names it.
+    pub fn go_module(self) -> &'static str {
         match self {
             Self::CometBft => "github.com/cometbft/cometbft",
             Self::SmartBft => "github.com/hyperledger/SmartBFT",

@@ -71,7 +71,7 @@ impl Tools {
 
 fn library_version(peer: Peer) -> Result<String> {
     let mut list = Command::new("go");
-    list.words("list -m -f {{.Version}}").arg(peer.library());
+    list.words("list -m -f {{.Version}}").arg(peer.go_module());
     Ok(list.current_dir(peers::MODULE).read()?.trim().trim_start_matches('v').to_owned())
 }
 
