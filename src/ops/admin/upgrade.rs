@@ -8,12 +8,16 @@
 use quorate_client::internal::{Survey, order_probe};
 use quorate_client::{Client, Error};
 use quorate_core::types::{ReplicaId, Seq};
-use quorate_message::node_status::NodeStatus;
+use quorate_message::node_status::{NodeStatus, PeerStatus};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
 /// The pause between two queries of a replica, while further requests would not help it.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The peers of a restarted replica dial it again after pauses of up to two seconds. A peer that is
+/// still silent after this much uptime is down or faulty, and we stop waiting for it.
+const MAX_REJOIN: Duration = Duration::from_secs(5);
 
 /// A stable checkpoint whose state the replica has computed itself.
 #[derive(PartialEq, Eq, Debug, Serialize)]
@@ -76,7 +80,7 @@ pub async fn check_replica(
         if let Ok(status) = status.ok_or(CheckError::NoMember(replica))? {
             require_sound(&status, replica)?;
             require_uptime(&status, replica, observed)?;
-            if status.is_voting() && status.executed >= executed.0 {
+            if has_rejoined(&status) && status.executed >= executed.0 {
                 first_seen.get_or_insert_with(Instant::now);
                 return Ok(status);
             }
@@ -88,8 +92,8 @@ pub async fn check_replica(
     };
 
     // A replica that is behind at a checkpoint fetches that state, which would replace the one that
-    // we want to compare. So we send no request while the replica is starting, and let it catch up
-    // before the request that completes the checkpoint.
+    // we want to compare. So we send no request until the replica has rejoined the others, and let
+    // it catch up before the request that completes the checkpoint.
     status_at(Seq::GENESIS).await?;
     let first = order_probe(client).await?;
     let mut latest = first;
@@ -110,6 +114,14 @@ pub async fn check_replica(
         }
     }
     Err(CheckError::Timeout(replica))
+}
+
+/// Whether the replica would follow the agreement on a new request. It votes as soon as a quorum has
+/// answered it, but just after a restart, it may need the votes of all its peers (OP-4).
+fn has_rejoined(status: &NodeStatus) -> bool {
+    let is_level = |peer: &PeerStatus| peer.executed.is_some_and(|seq| seq <= status.executed);
+    let has_had_time = Duration::from_millis(status.uptime_ms) >= MAX_REJOIN;
+    status.is_voting() && (has_had_time || status.peers.iter().all(is_level))
 }
 
 fn require_sound(status: &NodeStatus, replica: ReplicaId) -> Result<(), CheckError> {
@@ -173,6 +185,20 @@ mod tests {
         ] {
             let fields = json!({ "stable": stable, "since_start": { "fetched": fetched } });
             assert_eq!(judged(fields).expect("no failure"), expected);
+        }
+    }
+
+    #[test]
+    fn restarted_replica_must_have_heard_from_all_peers_that_are_up() {
+        for (uptime_ms, peer_has_executed, expected) in [
+            (1_000, Some(15), true),
+            (1_000, Some(16), false),
+            (1_000, None, false),
+            (6_000, None, true),
+        ] {
+            let peer = json!({ "id": 1, "connected": true, "executed": peer_has_executed });
+            let fields = json!({ "uptime_ms": uptime_ms, "executed": 15, "peers": [peer] });
+            assert_eq!(has_rejoined(&status_with(0, &fields)), expected, "{fields}");
         }
     }
 

@@ -3,6 +3,8 @@
 use crate::support::{
     Cluster, ReplicaProcesses, frequent_checkpoints, start_processes, status_of, until,
 };
+use quorate_client::internal::order_probe;
+use quorate_core::types::Seq;
 use quorate_testkit::internal::{Processes, admin};
 use serde_json::Value;
 use std::fs;
@@ -36,8 +38,16 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     let mut old = start_processes(&cluster, &[0, 1, 2, 3]);
     assert!(old.expect(0, "member verify 2").contains("has computed the same state"));
     old.expect(0, "policy set names/ write-once --admin-key keys/admin-0.key");
-    let executed = status_of(&old, 0).await.executed;
-    until("replica 3 has the policy", async || status_of(&old, 3).await.executed >= executed).await;
+
+    // In the hardest case, the very first request of the check completes a checkpoint.
+    let client = cluster.client(1).await;
+    let interval = frequent_checkpoints().checkpoint_interval;
+    let mut executed = Seq(status_of(&old, 0).await.executed);
+    while !executed.next().0.is_multiple_of(interval) {
+        executed = order_probe(client.client()).await.expect("the cluster is healthy");
+    }
+    until("replica 3 has caught up", async || status_of(&old, 3).await.executed >= executed.0)
+        .await;
 
     // After SIGKILL, the replica has saved no later state, so it must execute its log again.
     old.kill(3);
@@ -45,7 +55,6 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     assert!(old.expect(4, "member verify 3").contains("Upgrade no further replica"));
 
     // It then fetches the right state, and computes the later checkpoints like the others.
-    let client = cluster.client(1).await;
     let diverged_at = status_of(&old, 3).await.diverged_at.expect("it has diverged");
     until("a later checkpoint", async || {
         client.put("after", "the divergence").await.expect("three replicas agree");
