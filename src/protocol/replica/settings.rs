@@ -30,7 +30,8 @@ pub struct ReplicaSettings {
     /// most this far ahead of its own execution (NC-13).
     pub pipeline: u64,
     /// The primary proposes small batches only while fewer than this many batches are in progress.
-    /// It allows more if the latency between the replicas is high.
+    /// It allows more if the latency between the replicas is high, and only one if very many clients
+    /// are active.
     pub eager_batches: u64,
     /// Maximum time for which the primary holds a small batch back for more requests.
     ///

@@ -6,6 +6,7 @@ use quorate_message::{
     Author, Batch, BatchItem, Evidence, Fetch, Parameters, PeerMessage, PrePrepare, Reject, Signed,
 };
 use quorate_replica::{Record, ReplicaSettings, To};
+use world::cluster::Cluster;
 use world::parameters;
 use world::solo::{Out, Solo, put};
 
@@ -104,6 +105,26 @@ fn distant_primary_has_more_small_batches_in_progress() {
         }
         let proposals = (3..12).map(|number| solo.submit(&solo.write(0, number)).proposals().len());
         assert_eq!(proposals.sum::<usize>(), in_progress, "{durations:?}");
+    }
+}
+
+/// With 40 clients, a second small batch may follow the first. With 200, the second batch waits until
+/// it serves half of them, although no single batch has served that many before.
+#[test]
+fn second_batch_waits_for_half_of_many_active_clients() {
+    for (clients, expected_items) in [(40, 1), (200, 100)] {
+        let settings = ReplicaSettings { batching_delay: Span::ZERO, ..ReplicaSettings::default() };
+        let mut solo = Solo::stopped(0, Cluster::new(4, clients, parameters()), settings);
+        let _ = solo.start();
+        solo.answer_start();
+        let requests = Vec::from_iter((0..clients).map(|client| solo.write(client, 1)));
+        for (seq, quarter) in (1..).zip(requests.chunks(requests.len() / 4)) {
+            solo.decide(0, seq, &solo.batch_of(&Vec::from_iter(quarter)));
+        }
+
+        let proposals = (0..clients).flat_map(|id| solo.submit(&solo.write(id, 2)).proposals());
+        let sizes = Vec::from_iter(proposals.map(|(_, batch)| batch.items().len()));
+        assert_eq!(sizes, [1, expected_items], "{clients} clients");
     }
 }
 

@@ -3,19 +3,27 @@
 //! Clients whose requests were executed together send their next ones at nearly the same time. A
 //! primary that proposed the first of these at once would order it alone. So it waits until all
 //! expected clients have sent a request, but not longer than agreement takes.
+//!
+//! With many clients, waiting for all of them would leave the replicas idle while the clients work,
+//! and the other way round. So a batch is large enough once it serves half of the clients, and the
+//! other half fills the next batch while this one is being agreed on.
 
 use super::pool::{Pool, Requester, requester_of};
 use crate::observation::Observation;
 use quorate_core::types::{Instant, Seq, Span};
-use quorate_execution::ExecutedItem;
+use quorate_execution::{ExecutedItem, ItemOutcome};
 use quorate_message::Parameters;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 /// The lower and upper limit on the number of items at which a batch is proposed without delay.
-/// Within these limits, we wait for half as many items as there are clients that we expect to send
-/// a request soon. The other half can fill the next batch while this one is being agreed on.
+/// Within these limits, that number is half the number of active clients.
 const ENOUGH_ITEMS: RangeInclusive<usize> = 64..=256;
+
+/// A client counts as active if one of this many latest batches has served it. The last batch alone
+/// would miss the clients whose replies or next requests are still on their way, and these are the
+/// majority if the clients' hosts are busy.
+const ACTIVE_BATCHES: u64 = 4;
 
 /// A batch with this many bytes is proposed without delay.
 const ENOUGH_BYTES: usize = 64 << 10;
@@ -39,6 +47,8 @@ pub(super) struct BatchingDelay {
     /// The number of clients that we expect to send a request soon. It counts the clients that the
     /// last executed batch served, and those that had requests in the pool at that time.
     expected_clients: usize,
+    /// The active clients, each with the latest batch that has served it.
+    active: BTreeMap<Requester, Seq>,
     /// When the current delay began.
     since: Option<Instant>,
     /// The shortest time that a batch of this primary has taken from its proposal to its execution.
@@ -47,16 +57,22 @@ pub(super) struct BatchingDelay {
 }
 
 impl BatchingDelay {
-    /// Counts the clients that will probably send a request soon, after a batch was executed.
+    /// Counts the active clients, and those that will probably send a request soon, after the batch
+    /// `seq` was executed.
     ///
-    /// We count the clients that the batch has just served, and the senders that have an item in
+    /// We expect the clients that the batch has just served, and the senders that have an item in
     /// the pool. Senders that the primary is holding back for exceeding a limit are left out.
-    pub(super) fn count_expected_clients(&mut self, executed: &[ExecutedItem], pool: &Pool) {
-        let served: BTreeSet<Requester> =
-            executed.iter().map(|item| requester_of(item.key)).collect();
-        let clients = served.into_iter().filter(|served| served.client().is_some());
-        self.expected_clients =
-            pool.unheld_requesters() + clients.filter(|client| !pool.has_item_of(*client)).count();
+    pub(super) fn count_clients(&mut self, seq: Seq, executed: &[ExecutedItem], pool: &Pool) {
+        self.expected_clients = pool.unheld_requesters();
+
+        // A faulty primary can invent any number of clients, so only signed requests count.
+        let signed = executed.iter().filter(|item| item.outcome != ItemOutcome::Unsigned);
+        let served = signed.map(|item| requester_of(item.key));
+        for client in served.filter(|served| served.client().is_some()) {
+            let is_first_item = self.active.insert(client, seq) != Some(seq);
+            self.expected_clients += usize::from(is_first_item && !pool.has_item_of(client));
+        }
+        self.active.retain(|_, served| seq.since(*served) < ACTIVE_BATCHES);
     }
 
     /// Measures how long the batch that was just executed took since its proposal, if this replica
@@ -89,7 +105,8 @@ impl BatchingDelay {
         let (items, bytes) = pool.backlog();
         let (max_items, max_bytes) = batch_limits(&replica.epoch.parameters);
         let expected = self.expected_clients;
-        let enough_items = expected.div_ceil(2).clamp(*ENOUGH_ITEMS.start(), *ENOUGH_ITEMS.end());
+        let half = self.active.len().max(expected).div_ceil(2);
+        let enough_items = half.clamp(*ENOUGH_ITEMS.start(), *ENOUGH_ITEMS.end());
         if items >= max_items.min(enough_items) || bytes >= max_bytes.min(ENOUGH_BYTES) {
             return false;
         }
@@ -124,13 +141,21 @@ impl BatchingDelay {
     /// if the replicas are far apart.
     fn allows_small_batch(&self, seq: Seq, pool: &Pool, replica: &Observation<'_>) -> bool {
         let for_distance = self.min_agreement.map_or(0, |time| time.0 / SMALL_BATCH_INTERVAL.0);
-        // We allow one more small batch while a busy client is held back by its limit on work in
-        // progress. Without the extra batch, the small requests of other clients would wait twice:
-        // first for the busy client's current batch, and then for its next requests, with which
-        // they would share a batch.
-        let beside_window = u64::from(pool.has_full_window());
-        let allowed =
-            replica.settings.eager_batches.max(for_distance).saturating_add(beside_window);
+        let usual = replica.settings.eager_batches.max(for_distance);
+        let allowed = if pool.has_full_window() {
+            // We allow one more small batch while a busy client is held back by its limit on work
+            // in progress. Without the extra batch, the small requests of other clients would wait
+            // twice: first for the busy client's current batch, and then for its next requests,
+            // with which they would share a batch.
+            usual.saturating_add(1)
+        } else if self.active.len() > 2 * ENOUGH_ITEMS.start() {
+            // So many clients keep the replicas busy, and a further small batch would only queue
+            // behind the one in progress. Its requests can as well wait here, where later ones can
+            // join them.
+            for_distance.max(1)
+        } else {
+            usual
+        };
         seq.previous().since(replica.executed) < allowed
     }
 }
@@ -140,12 +165,16 @@ mod invariants {
     use super::*;
     use quorate_core::fields;
     use quorate_core::invariants::{Inspection, Invariants};
+    use quorate_message::batch::Lane;
 
     impl Invariants for BatchingDelay {
-        fn check_invariants(&self, _: &mut Inspection) {
+        fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => BatchingDelay {
+                counted: active;
                 fixed: expected_clients, since, min_agreement;
             });
+            let queues = Lane::ALL.len() * inspection.scale.clients;
+            inspection.at_most("active clients", active.len(), queues);
         }
     }
 }

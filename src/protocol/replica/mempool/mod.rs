@@ -165,7 +165,7 @@ impl Mempool {
                 BatchItem::Request(_) | BatchItem::NextKey(_) => false,
             });
         }
-        self.delay.count_expected_clients(&executed.items, &self.pool);
+        self.delay.count_clients(replica.executed, &executed.items, &self.pool);
         self.delay.measure_agreement(replica);
         self.on_new_state(replica);
         self.congestion_window.on_executed(replica.executed, replica.now);
