@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 /// The lower and upper limit on the number of items at which a batch is proposed without delay.
-/// Within these limits, that number is half the number of active clients.
+/// Within these limits, that number is half the number of clients.
 const ENOUGH_ITEMS: RangeInclusive<usize> = 64..=256;
 
 /// A client counts as active if one of this many latest batches has served it. The last batch alone
@@ -47,7 +47,8 @@ pub(super) struct BatchingDelay {
     /// The number of clients that we expect to send a request soon. It counts the clients that the
     /// last executed batch served, and those that had requests in the pool at that time.
     expected_clients: usize,
-    /// The active clients, each with the latest batch that has served it.
+    /// The active clients, each with the latest batch that has served it. A client that uses both
+    /// of its queues counts twice.
     active: BTreeMap<Requester, Seq>,
     /// When the current delay began.
     since: Option<Instant>,
@@ -105,8 +106,8 @@ impl BatchingDelay {
         let (items, bytes) = pool.backlog();
         let (max_items, max_bytes) = batch_limits(&replica.epoch.parameters);
         let expected = self.expected_clients;
-        let half = self.active.len().max(expected).div_ceil(2);
-        let enough_items = half.clamp(*ENOUGH_ITEMS.start(), *ENOUGH_ITEMS.end());
+        let clients = if self.is_crowded() { self.active.len().max(expected) } else { expected };
+        let enough_items = clients.div_ceil(2).clamp(*ENOUGH_ITEMS.start(), *ENOUGH_ITEMS.end());
         if items >= max_items.min(enough_items) || bytes >= max_bytes.min(ENOUGH_BYTES) {
             return false;
         }
@@ -135,6 +136,12 @@ impl BatchingDelay {
         may_propose.then(|| since.plus(replica.settings.batching_delay.min(agreement_time())))
     }
 
+    /// Whether there are enough clients to keep the replicas' CPUs busy. If the replicas are far
+    /// apart, the same clients mostly wait for the network, and larger batches would only delay them.
+    fn is_crowded(&self) -> bool {
+        self.active.len() > 2 * ENOUGH_ITEMS.start() && self.min_agreement() < SMALL_BATCH_INTERVAL
+    }
+
     /// Whether few enough batches are in progress that this one may be small.
     ///
     /// A batch that is waiting for the network costs no CPU time, so more small batches are allowed
@@ -148,11 +155,10 @@ impl BatchingDelay {
             // twice: first for the busy client's current batch, and then for its next requests,
             // with which they would share a batch.
             usual.saturating_add(1)
-        } else if self.active.len() > 2 * ENOUGH_ITEMS.start() {
-            // So many clients keep the replicas busy, and a further small batch would only queue
-            // behind the one in progress. Its requests can as well wait here, where later ones can
-            // join them.
-            for_distance.max(1)
+        } else if self.is_crowded() {
+            // A further small batch would only queue behind the one in progress. Its requests can
+            // as well wait here, where later ones can join them.
+            1
         } else {
             usual
         };
