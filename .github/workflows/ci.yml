@@ -32,8 +32,6 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          # The check of the fixtures needs the tags of earlier releases.
-          fetch-depth: 0
       - uses: ./.github/micromamba
       - uses: actions/setup-go@v5
         with:
