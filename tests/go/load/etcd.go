@@ -15,10 +15,8 @@ type etcdClient struct {
 	client *clientv3.Client
 	number int
 	// The last revision of each key that this client has seen.
-	seen map[string]int64
-	// A put is complete when it has reached all of these.
-	watches []clientv3.WatchChan
-	lease   clientv3.LeaseID
+	seen  map[string]int64
+	lease clientv3.LeaseID
 }
 
 const (
@@ -29,9 +27,6 @@ const (
 	fillingWriters     = 8
 	// What Quorate's history counts for an overwrite, besides the value. The true figure is a little higher.
 	changeBytes = 450
-	// The operation "fan-out" reaches 1,000 watches.
-	fanOutConnections    = 10
-	watchesPerConnection = 100
 )
 
 // Updates start with absent keys in every run, so that runs against the same cluster are alike.
@@ -60,47 +55,19 @@ func connectEtcd(number int) (client, error) {
 		return nil, err
 	}
 	c := &etcdClient{client: connection, number: number, seen: map[string]int64{}}
-	return c, c.prepare()
-}
-
-func (c *etcdClient) prepare() error {
-	switch *operation {
-	case "watch":
-		return c.addWatches(c.client, 1)
-	case "fan-out":
-		for i := 0; i < fanOutConnections; i++ {
-			other, err := dialEtcd()
-			if err == nil {
-				err = c.addWatches(other, watchesPerConnection)
-			}
-			if err != nil {
-				return err
-			}
-		}
-	case "renew":
-		granted, err := c.client.Grant(context.Background(), 60)
+	if *operation == "renew" {
+		granted, err := connection.Grant(context.Background(), 60)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		c.lease = granted.ID
 	}
-	return nil
-}
-
-func (c *etcdClient) addWatches(connection *clientv3.Client, count int) error {
-	for i := 0; i < count; i++ {
-		watch := connection.Watch(context.Background(), keyPrefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-		if created := <-watch; !created.Created {
-			return fmt.Errorf("the watch was not created: %v", created.Err())
-		}
-		c.watches = append(c.watches, watch)
-	}
-	return nil
+	return c, nil
 }
 
 func createEtcdKeys() error {
 	count := (*historyBytes + *valueBytes + changeBytes - 1) / (*valueBytes + changeBytes)
-	if count > 0 || *operation == "get" || *operation == "mixed" || *operation == "list" {
+	if count > 0 || *operation == "get" || *operation == "list" {
 		count += *keys
 	}
 	connection, err := dialEtcd()

@@ -15,7 +15,7 @@ import (
 
 var (
 	system       = flag.String("system", "etcd", "etcd, or peer for the store on CometBFT or SmartBFT")
-	operation    = flag.String("operation", "put", "put; for etcd also get, mixed, list, update, contended-update, renew, txn, watch or fan-out")
+	operation    = flag.String("operation", "put", "put; for etcd also get, list, update or renew")
 	server       = flag.String("server", "127.0.0.1:2379", "host:port; for a peer, those of all servers, separated by commas")
 	clients      = flag.Int("clients", 16, "number of clients")
 	keys         = flag.Int("keys", 10000, "number of keys")

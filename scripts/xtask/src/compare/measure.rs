@@ -7,7 +7,7 @@ use super::network::{Links, Ports, Service};
 use super::peers::{self, Tuning};
 use super::quorate;
 use super::results::Results;
-use super::rows::{Case, Failure, Row, Selection, System};
+use super::rows::{Case, Row, Selection, System};
 use super::slow_links::{Product, Scenario};
 use super::tools::{Tools, describe_machine};
 use crate::Result;
@@ -69,10 +69,7 @@ impl Comparison {
             tools.probe_proxy()?,
         );
         if let Some(duration) = write_duration {
-            setup += &format!(
-                "\nLoads that write run for {rounds} × {duration:?}. Before one through the gateway, Quorate's history is filled, and etcd gets the same writes.\n\
-                 The history has its default size, but 32 MiB for values of 100 B. Larger values also fill the write-ahead log, so that it reuses its files."
-            );
+            setup += &format!("\nLoads that write run for {rounds} × {duration:?}.");
         }
         if !extra_delay.is_zero() {
             setup += &format!("\nEvery link has a further {extra_delay:?} in each direction.");
@@ -238,18 +235,15 @@ impl Comparison {
         is_first: bool,
     ) -> Result<Value> {
         let port = deployment.await_ready()?;
-        if case.failure == Some(Failure::Down) {
-            deployment.servers.remove(0);
-        }
         let duration =
-            if case.signal().is_some() { duration.max(FAILURE_DURATION) } else { duration };
+            if case.failure.is_some() { duration.max(FAILURE_DURATION) } else { duration };
         let mut load = match deployment.system {
             System::Native => self.bench(case, deployment, duration),
             _ => self.load(case, deployment, port, duration, is_first),
         };
-        let output = match case.signal() {
+        let output = match case.failure {
             None => load.read()?,
-            Some(signal) => run_with_failure(load, deployment, signal, duration)?,
+            Some(failure) => run_with_failure(load, deployment, failure.signal(), duration)?,
         };
         deployment.require_running()?;
 
@@ -278,7 +272,7 @@ impl Comparison {
             .words(&format!("-fill={is_first} -warm-up {warm_up:?} -duration {duration:?}"))
             .words(&format!("-history-bytes {}", self.history_bytes(case)));
         // A process that has died has no CPU time to read.
-        if case.signal().is_none() {
+        if case.failure.is_none() {
             let pids: Vec<_> = deployment.pids().iter().map(u32::to_string).collect();
             load.args(["-pids", &pids.join(",")]);
         }

@@ -30,11 +30,11 @@ use std::path::PathBuf;
 /// Compare throughput and latency with SmartBFT, CometBFT and etcd
 #[derive(Args)]
 pub struct Options {
-    /// Sections (also extra), operations or rows, e.g. list,put-16,20ms/cold-get,catch-up
+    /// Sections, operations or rows, e.g. list,put-16,regions/get,catch-up
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "smartbft,cometbft,loopback,20ms,native,scaling,regions,catch-up,primary-change"
+        default_value = "smartbft,cometbft,loopback,native,scaling,regions,catch-up,primary-change"
     )]
     only: Vec<String>,
     /// Repetitions of each measurement
@@ -64,7 +64,7 @@ pub struct Options {
     /// Refuse older versions of etcd
     #[arg(long, default_value = "3.5")]
     min_etcd: String,
-    /// Update docs/reference/benchmarks.md and the chart
+    /// Publish the results: update docs/reference/benchmarks.md, its raw results and the chart
     #[arg(long)]
     write: bool,
     /// Use these result files instead of measuring; later ones take precedence
@@ -84,7 +84,7 @@ pub fn run(options: &Options) -> Result {
     };
     print_tables(&results, &selection);
     if options.write {
-        page::update(&results, &selection)?;
+        page::update(&results)?;
     }
     if failures.is_empty() {
         return Ok(());

@@ -1,61 +1,99 @@
-//! Puts the results into the documentation.
+//! Puts the results into the documentation. The raw results of each table are kept beside the page,
+//! and both the tables and the chart are made from those files.
 
-use super::results::Results;
-use super::rows::{Section, Selection};
-use super::slow_links::Experiment;
+use super::results::{Results, key};
+use super::rows::{Row, Section};
+use super::slow_links::{Experiment, Scenario};
 use super::{chart, tables};
 use crate::Result;
 use std::fs;
+use std::path::{Path, PathBuf};
 
 const PAGE: &str = "docs/reference/benchmarks.md";
-const IMAGES: &str = "docs/images";
+const RAW_RESULTS: &str = "docs/reference/benchmarks";
 const CHART: &str = "docs/images/throughput.svg";
 
 pub const EXTRA_DELAY: &str =
     "results with --delay do not fit the headings in the docs; leave out --write";
 
-/// Only complete sections are written, so that a partial run removes no rows.
-pub fn update(results: &Results, selection: &Selection) -> Result {
+#[derive(Clone, Copy)]
+enum Table {
+    Section(Section),
+    Experiment(Experiment),
+}
+
+impl Table {
+    fn all() -> impl Iterator<Item = Table> {
+        Section::ALL.map(Table::Section).into_iter().chain(Experiment::ALL.map(Table::Experiment))
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Table::Section(section) => section.name(),
+            Table::Experiment(experiment) => experiment.name(),
+        }
+    }
+
+    /// The measurements that the table shows.
+    fn keys(self) -> Vec<String> {
+        let of_row = |row: Row| row.systems().into_iter().map(move |system| key(row.case, system));
+        match self {
+            Table::Section(section) => section.rows().into_iter().flat_map(of_row).collect(),
+            Table::Experiment(experiment) => {
+                experiment.scenarios().into_iter().map(Scenario::key).collect()
+            }
+        }
+    }
+
+    fn file(self, root: &Path) -> PathBuf {
+        root.join(RAW_RESULTS).join(format!("{}.json", self.name()))
+    }
+
+    /// Each table names its versions and its machine, because tables can be measured separately.
+    fn render(self, results: &Results) -> String {
+        let table = match self {
+            Table::Section(section) => tables::render(results, section, &section.rows()),
+            Table::Experiment(experiment) => experiment.render(results),
+        };
+        let rounds = match results.rounds() {
+            1 => "one round".to_owned(),
+            rounds => format!("{rounds} rounds"),
+        };
+        let link = format!("[Raw results](benchmarks/{}.json)", self.name());
+        format!("{} {link} of {rounds}.\n\n{table}", results.environment())
+    }
+}
+
+/// Only complete tables are replaced, so that a partial run removes no rows.
+pub fn update(results: &Results) -> Result {
     if results.extra_delay_us > 0 {
         return Err(EXTRA_DELAY.into());
     }
-    let rows = &selection.rows;
-    let is_complete = |section: &Section| results.measured(*section, rows) == section.rows();
-    let published = Section::ALL.into_iter().filter(|&section| section != Section::Extra);
-    let (complete, incomplete): (Vec<_>, Vec<_>) = published.partition(is_complete);
-    let (measured, missing): (Vec<_>, Vec<_>) =
-        Experiment::ALL.into_iter().partition(|experiment| {
-            selection.experiments.contains(experiment) && experiment.is_complete(results)
-        });
-    if complete.is_empty() && measured.is_empty() {
-        return Err("nothing was written: no section has results for all its rows".into());
+    let complete = |table: Table| Some((table, results.only(table.keys())?));
+    let complete: Vec<_> = Table::all().filter_map(complete).collect();
+    if complete.is_empty() {
+        return Err("nothing was written: no table has results for all its rows".into());
     }
-    let mut page = fs::read_to_string(PAGE)?;
-    if !complete.is_empty() {
-        page = replace_block(&page, "setup", results.method())?;
+    let root = Path::new(".");
+    for (table, results) in complete {
+        results.save(&table.file(root))?;
+        eprintln!("Updating the table {}", table.name());
     }
-    // Each table names its versions and its machine, because they can be measured separately.
-    for section in complete {
-        let table = tables::render(results, section, &section.rows());
-        let text = format!("{}\n\n{table}", results.environment());
-        page = replace_block(&page, section.name(), &text)?;
+    fs::write(PAGE, page_from_raw_results(root)?)?;
+    Ok(fs::write(CHART, chart_from_raw_results(root)?)?)
+}
+
+fn page_from_raw_results(root: &Path) -> Result<String> {
+    let mut page = fs::read_to_string(root.join(PAGE))?;
+    for table in Table::all().filter(|table| table.file(root).exists()) {
+        let results = Results::load(&[table.file(root)])?;
+        page = replace_block(&page, table.name(), &table.render(&results))?;
     }
-    for experiment in measured {
-        let text = format!("{}\n\n{}", results.environment(), experiment.render(results));
-        page = replace_block(&page, experiment.name(), &text)?;
-    }
-    fs::write(PAGE, page)?;
-    eprintln!("Updated {PAGE}");
-    let incomplete = incomplete.into_iter().map(|section| section.name());
-    for name in incomplete.chain(missing.into_iter().map(Experiment::name)) {
-        eprintln!("  except the section {name}, which lacks results");
-    }
-    if chart::sections().all(is_complete) {
-        fs::create_dir_all(IMAGES)?;
-        fs::write(CHART, chart::draw(results))?;
-        eprintln!("Updated {CHART}");
-    }
-    Ok(())
+    Ok(page)
+}
+
+fn chart_from_raw_results(root: &Path) -> Result<String> {
+    chart::draw(|section| Results::load(&[Table::Section(section).file(root)]))
 }
 
 fn replace_block(page: &str, name: &str, text: &str) -> Result<String> {
@@ -72,15 +110,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_has_a_block_for_each_published_section() {
-        let page = include_str!("../../../../docs/reference/benchmarks.md");
-        let published = Section::ALL.into_iter().filter(|&section| section != Section::Extra);
-        let experiments = Experiment::ALL.map(Experiment::name);
-        for name in published.map(|section| section.name()).chain(experiments).chain(["setup"]) {
-            let first = replace_block(page, name, "first figures").unwrap();
-            assert!(first.contains("first figures"));
-            let second = replace_block(&first, name, "second figures").unwrap();
-            assert_eq!(second, first.replace("first figures", "second figures"));
-        }
+    fn tables_and_chart_show_the_raw_results() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let published = |file| fs::read_to_string(root.join(file)).unwrap();
+        let hint = "run `cargo xtask compare --write --from FILE` with a file of raw results";
+        assert!(page_from_raw_results(&root).unwrap() == published(PAGE), "{hint}");
+        assert!(chart_from_raw_results(&root).unwrap() == published(CHART), "{hint}");
     }
 }

@@ -7,7 +7,7 @@
 
 use super::deployment::Deployment;
 use super::network::{Links, Service};
-use super::rows::{Case, Failure};
+use super::rows::Case;
 use super::tools::Tools;
 use crate::cluster::REPLICAS;
 use crate::process::{CommandExt, supervised};
@@ -128,10 +128,8 @@ impl Tuning {
     /// Higher is better. `report` is that of the load.
     pub fn score(case: Case, report: &serde_json::Value) -> Option<f64> {
         match case.failure {
-            None | Some(Failure::Down) => report["throughput"].as_f64(),
-            Some(Failure::Killed | Failure::Frozen | Failure::FrozenAndTuned) => {
-                Some(-report["longest_pause_us"].as_f64()?)
-            }
+            None => report["throughput"].as_f64(),
+            Some(_) => Some(-report["longest_pause_us"].as_f64()?),
         }
     }
 }

@@ -74,16 +74,16 @@ impl Results {
         self.setup.lines().next().unwrap_or_default()
     }
 
-    /// The rest of the setup: the durations and the state of the stores.
-    pub fn method(&self) -> &str {
-        self.setup.split_once('\n').unwrap_or_default().1
+    /// The number of rounds of the measurement that has the fewest.
+    pub fn rounds(&self) -> usize {
+        self.samples.values().map(Vec::len).min().unwrap_or_default()
     }
 
-    /// Those rows of a section that have results for all their systems.
-    pub fn measured(&self, section: Section, rows: &[Row]) -> Vec<Row> {
-        let has = |row: &Row, system| self.median(row.case, system, "throughput").is_some();
-        let is_measured = |row: &Row| row.systems().into_iter().all(|system| has(row, system));
-        rows.iter().copied().filter(|row| row.section == section && is_measured(row)).collect()
+    /// The results of these measurements alone. None if one of them is missing.
+    pub fn only(&self, keys: Vec<String>) -> Option<Self> {
+        let samples =
+            keys.into_iter().map(|key| Some((key.clone(), self.samples.get(&key)?.clone())));
+        Some(Self { setup: self.setup.clone(), samples: samples.collect::<Option<_>>()?, ..*self })
     }
 
     /// Those rows of a section that have results for Quorate, with or without its baseline.
@@ -132,6 +132,6 @@ pub fn median(mut values: Vec<f64>) -> Option<f64> {
     Some((values[(values.len() - 1) / 2] + upper) / 2.0)
 }
 
-fn key(case: Case, system: System) -> String {
+pub fn key(case: Case, system: System) -> String {
     format!("{}/{}", case.name(), system.name())
 }

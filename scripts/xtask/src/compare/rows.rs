@@ -11,30 +11,23 @@ pub enum Section {
     SmartBft,
     SmartBftDelayed,
     CometBft,
-    CometBftDelayed,
     CometBftFailures,
     Loopback,
-    Delayed,
     Native,
     Scaling,
     Regions,
-    /// Only measured on request, and not published.
-    Extra,
 }
 
 impl Section {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 8] = [
         Self::SmartBft,
         Self::SmartBftDelayed,
         Self::CometBft,
-        Self::CometBftDelayed,
         Self::CometBftFailures,
         Self::Loopback,
-        Self::Delayed,
         Self::Native,
         Self::Scaling,
         Self::Regions,
-        Self::Extra,
     ];
 
     pub fn name(self) -> &'static str {
@@ -42,14 +35,11 @@ impl Section {
             Self::SmartBft => "smartbft-loopback",
             Self::SmartBftDelayed => "smartbft-20ms",
             Self::CometBft => "cometbft-loopback",
-            Self::CometBftDelayed => "cometbft-20ms",
             Self::CometBftFailures => "cometbft-failures",
             Self::Loopback => "loopback",
-            Self::Delayed => "20ms",
             Self::Native => "native",
             Self::Scaling => "scaling",
             Self::Regions => "regions",
-            Self::Extra => "extra",
         }
     }
 
@@ -58,14 +48,11 @@ impl Section {
             Self::SmartBft => "SmartBFT on loopback",
             Self::SmartBftDelayed => "SmartBFT with 20 ms round trips",
             Self::CometBft => "CometBFT on loopback",
-            Self::CometBftDelayed => "CometBFT with 20 ms round trips",
             Self::CometBftFailures => "CometBFT with a failed node",
             Self::Loopback => "On loopback",
-            Self::Delayed => "With 20 ms round trips",
             Self::Native => "The native client",
             Self::Scaling => "More replicas",
             Self::Regions => "Four regions",
-            Self::Extra => "Other etcd calls",
         }
     }
 
@@ -73,9 +60,7 @@ impl Section {
     pub fn baseline(self) -> Option<System> {
         match self {
             Self::SmartBft | Self::SmartBftDelayed => Some(System::Peer(Peer::SmartBft)),
-            Self::CometBft | Self::CometBftDelayed | Self::CometBftFailures => {
-                Some(System::Peer(Peer::CometBft))
-            }
+            Self::CometBft | Self::CometBftFailures => Some(System::Peer(Peer::CometBft)),
             Self::Scaling => None,
             _ => Some(System::Etcd),
         }
@@ -84,12 +69,12 @@ impl Section {
     /// `quorate bench` knows the CPU time of replicas only if it has started them. It cannot start
     /// them behind a delay, or let one fail.
     pub fn has_cpu_times(self) -> bool {
-        !matches!(self, Self::SmartBftDelayed | Self::CometBftDelayed | Self::CometBftFailures)
+        !matches!(self, Self::SmartBftDelayed | Self::CometBftFailures)
     }
 
     fn network(self) -> Network {
         match self {
-            Self::Delayed | Self::SmartBftDelayed | Self::CometBftDelayed => Network::Delayed,
+            Self::SmartBftDelayed => Network::Delayed,
             Self::Regions => Network::Regions,
             _ => Network::Loopback,
         }
@@ -113,9 +98,7 @@ impl Section {
             Self::SmartBft | Self::CometBft => {
                 [native(PUT, &[1, 16, 256]), native(MEDIUM_PUT, &[64])].concat()
             }
-            Self::SmartBftDelayed | Self::CometBftDelayed | Self::Native => {
-                native(PUT, &[1, 16, 256])
-            }
+            Self::SmartBftDelayed | Self::Native => native(PUT, &[1, 16, 256]),
             Self::CometBftFailures => {
                 let healthy = native(PUT, &[16])[0];
                 let with = |failure| Case { failure: Some(failure), ..healthy.case };
@@ -125,21 +108,11 @@ impl Section {
                 gateway(PUT, &[1, 16, 256]),
                 gateway(LARGE_PUT, &[16]),
                 gateway(UPDATE, &[64]),
-                gateway(CONTENDED_UPDATE, &[64]),
                 gateway(RENEW, &[64]),
-                gateway(MIXED, &[64]),
-                gateway(GET, &[16, 256]),
+                gateway(GET, &[256]),
                 gateway(LIST, &[4]),
-                cold(GET, &[16, 256]),
+                cold(GET, &[256]),
                 cold(LIST, &[4]),
-            ]
-            .concat(),
-            Self::Delayed => [
-                gateway(PUT, &[1, 16, 256]),
-                gateway(CONTENDED_UPDATE, &[64]),
-                gateway(MIXED, &[64]),
-                gateway(GET, &[1, 64]),
-                cold(GET, &[1, 64]),
             ]
             .concat(),
             Self::Scaling => [1, 256]
@@ -149,9 +122,6 @@ impl Section {
                 .concat()
                 .concat(),
             Self::Regions => [gateway(PUT, &[1, 64]), gateway(GET, &[1, 64])].concat(),
-            Self::Extra => {
-                [gateway(TXN, &[64]), gateway(WATCH, &[16]), gateway(FAN_OUT, &[1])].concat()
-            }
         }
     }
 }
@@ -236,21 +206,13 @@ const MEDIUM_PUT: Operation =
 pub const LARGE_PUT: Operation =
     Operation { kind: "put", ..operation("large-put", "put, 64 KiB", 64 << 10, 1000) };
 pub const UPDATE: Operation = operation("update", "update, 4 KiB", 4 << 10, 1000);
-const CONTENDED_UPDATE: Operation =
-    operation("contended-update", "contended update, 4 KiB", 4 << 10, 1000);
 const RENEW: Operation = operation("renew", "lease renewal", 100, 1000);
-const MIXED: Operation = operation("mixed", "90 % gets, 10 % puts", 100, 10_000);
 const GET: Operation = operation("get", "get", 100, 10_000);
 const LIST: Operation = operation("list", "list of 10,000 × 1 KiB", 1 << 10, 10_000);
-const TXN: Operation = operation("txn", "transaction of 8 operations", 100, 10_000);
-const WATCH: Operation = operation("watch", "put that all clients watch", 100, 10_000);
-const FAN_OUT: Operation = operation("fan-out", "put that reaches 1,000 watches", 100, 10_000);
 
 /// What happens to node 0. That is Quorate's primary; in CometBFT, it proposes every fourth block.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Failure {
-    /// It is killed before the load begins.
-    Down,
     /// It is killed during the measurement, so its connections close.
     Killed,
     /// It is stopped during the measurement, and its connections stay open.
@@ -260,11 +222,15 @@ pub enum Failure {
 }
 
 impl Failure {
-    const ALL: [Self; 4] = [Self::Down, Self::Killed, Self::Frozen, Self::FrozenAndTuned];
+    const ALL: [Self; 3] = [Self::Killed, Self::Frozen, Self::FrozenAndTuned];
+
+    /// The signal that node 0 gets.
+    pub fn signal(self) -> &'static str {
+        if self == Self::Killed { "KILL" } else { "STOP" }
+    }
 
     fn name(self) -> &'static str {
         match self {
-            Self::Down => "down",
             Self::Killed => "killed",
             Self::Frozen => "frozen",
             Self::FrozenAndTuned => "frozen-tuned",
@@ -273,7 +239,6 @@ impl Failure {
 
     fn label(self) -> &'static str {
         match self {
-            Self::Down => "one node down",
             Self::Killed => "the leader is killed",
             Self::Frozen => "the leader freezes",
             Self::FrozenAndTuned => "the leader freezes, and Quorate is tuned",
@@ -304,18 +269,9 @@ impl Case {
         format!("{}-{}{}", self.operation.name, self.clients, failure.unwrap_or_default())
     }
 
-    /// The signal that node 0 gets during the measurement.
-    pub fn signal(self) -> Option<&'static str> {
-        match self.failure? {
-            Failure::Down => None,
-            Failure::Killed => Some("KILL"),
-            Failure::Frozen | Failure::FrozenAndTuned => Some("STOP"),
-        }
-    }
-
     /// Whether the load changes keys, so that checkpoints and the history matter.
     pub fn is_writing(self) -> bool {
-        matches!(self.operation.kind, "put" | "update" | "contended-update" | "mixed")
+        matches!(self.operation.kind, "put" | "update")
     }
 
     /// The bytes to write before a measurement. With the default history, they also fill the log of
@@ -365,7 +321,7 @@ impl Row {
     /// The values of `--only` that select this row. The last one is the most specific.
     fn selectors(self) -> [String; 6] {
         let section = self.section.name();
-        // `cometbft` selects all three of its sections.
+        // `cometbft` selects both of its sections.
         let group = section.split('-').next().unwrap_or(section);
         let cold = if self.system == System::ColdGateway { "cold-" } else { "" };
         let operation = format!("{cold}{}", self.case.operation.name);

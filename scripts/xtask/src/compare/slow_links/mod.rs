@@ -51,10 +51,6 @@ impl Experiment {
         }
     }
 
-    pub fn is_complete(self, results: &Results) -> bool {
-        self.scenarios().iter().all(|scenario| results.contains(&scenario.key()))
-    }
-
     pub fn render(self, results: &Results) -> String {
         match self {
             Self::CatchUp => catch_up::render(results),
@@ -142,7 +138,8 @@ mod tests {
     fn result_without_etcd_is_printed_but_not_published() {
         let mut results = Results::new(String::new(), 0);
         results.push(Scenario::CatchUp(Product::Quorate).key(), json!({ "catch_up_s": 1.5 }));
-        assert!(!Experiment::CatchUp.is_complete(&results));
+        let keys = Experiment::CatchUp.scenarios().into_iter().map(Scenario::key);
+        assert!(results.only(keys.collect()).is_none());
         assert!(Experiment::CatchUp.render(&results).contains("| 1.5 | - | - |"));
     }
 }
