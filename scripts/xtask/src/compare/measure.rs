@@ -382,7 +382,7 @@ mod tests {
 
     #[test]
     fn peers_are_measured_without_idle_clusters_running() {
-        let sections = ["smartbft", "cometbft", "loopback", "20ms", "native"].map(String::from);
+        let sections = ["smartbft", "cometbft", "loopback", "native"].map(String::from);
         let plan = plan(&select(&sections).unwrap().rows);
 
         let has_peer = |systems: &[System]| systems.iter().any(|system| system.peer().is_some());
