@@ -109,22 +109,28 @@ fn distant_primary_has_more_small_batches_in_progress() {
 }
 
 /// With 40 clients, a second small batch may follow the first. With 200, the second batch waits until
-/// it serves half of them, although no single batch has served that many before.
+/// it serves half of them, although no single batch has served that many before. That does not apply
+/// if agreement is slow even without load, because the replicas are far apart.
 #[test]
 fn second_batch_waits_for_half_of_many_active_clients() {
-    for (clients, expected_items) in [(40, 1), (200, 100)] {
+    for (clients, agreement_ms, expected) in
+        [(40, 1, vec![1, 1]), (200, 1, vec![1, 100]), (200, 6, vec![1, 1, 64, 64, 64])]
+    {
         let settings = ReplicaSettings { batching_delay: Span::ZERO, ..ReplicaSettings::default() };
         let mut solo = Solo::stopped(0, Cluster::new(4, clients, parameters()), settings);
         let _ = solo.start();
         solo.answer_start();
-        let requests = Vec::from_iter((0..clients).map(|client| solo.write(client, 1)));
-        for (seq, quarter) in (1..).zip(requests.chunks(requests.len() / 4)) {
+        let first = solo.submit(&solo.write(0, 1)).proposals();
+        solo.pass(Span::milliseconds(agreement_ms));
+        solo.decide(0, 1, &first[0].1);
+        let requests = Vec::from_iter((0..clients).map(|client| solo.write(client, 2)));
+        for (seq, quarter) in (2..).zip(requests.chunks(requests.len() / 4)) {
             solo.decide(0, seq, &solo.batch_of(&Vec::from_iter(quarter)));
         }
 
-        let proposals = (0..clients).flat_map(|id| solo.submit(&solo.write(id, 2)).proposals());
+        let proposals = (0..clients).flat_map(|id| solo.submit(&solo.write(id, 3)).proposals());
         let sizes = Vec::from_iter(proposals.map(|(_, batch)| batch.items().len()));
-        assert_eq!(sizes, [1, expected_items], "{clients} clients");
+        assert_eq!(sizes, expected, "{clients} clients, {agreement_ms} ms");
     }
 }
 
