@@ -117,7 +117,8 @@ pub async fn check_replica(
 }
 
 /// Whether the replica would follow the agreement on a new request. It votes as soon as a quorum has
-/// answered it, but just after a restart, it may need the votes of all its peers (OP-4).
+/// answered it, but after a crash it abstains on the next sequence numbers, and so needs the votes
+/// of more peers than that (OP-4).
 fn has_rejoined(status: &NodeStatus) -> bool {
     let is_level = |peer: &PeerStatus| peer.executed.is_some_and(|seq| seq <= status.executed);
     let has_had_time = Duration::from_millis(status.uptime_ms) >= MAX_REJOIN;
