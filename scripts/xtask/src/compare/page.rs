@@ -85,7 +85,7 @@ pub fn update(results: &Results) -> Result {
 
 fn page_from_raw_results(root: &Path) -> Result<String> {
     let mut page = fs::read_to_string(root.join(PAGE))?;
-    for table in Table::all().filter(|table| table.file(root).exists()) {
+    for table in Table::all() {
         let results = Results::load(&[table.file(root)])?;
         page = replace_block(&page, table.name(), &table.render(&results))?;
     }
