@@ -98,8 +98,9 @@ impl Chart {
     fn row(&mut self, row: Row, results: &Results) -> Option<()> {
         let ratio = results.ratio(row, row.section.baseline()?, "throughput")?;
         self.y += ROW_HEIGHT;
-        let distance = if row.case.network.is_distant() { ", 20 ms apart" } else { "" };
-        self.text(MARGIN, "", &format!("{}{distance}", row.label()));
+        let distance = if row.case.network.is_distant() { ", 20 ms apart (simulated)" } else { "" };
+        let cache = if row.case.operation.kind == "get" { ", cached" } else { "" };
+        self.text(MARGIN, "", &format!("{}{distance}{cache}", row.label()));
 
         let errors: f64 =
             row.systems().iter().filter_map(|&system| results.errors(row.case, system)).sum();
