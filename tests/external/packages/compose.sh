@@ -23,7 +23,7 @@ token=$(compose logs console | sed -n 's/.*#token=\([0-9a-f]*\).*/\1/p' | tail -
 prints "<html" curl --silent 127.0.0.1:7300/
 ! curl --fail --silent 127.0.0.1:7300/api/cluster || fail "the console answers without a token"
 await "the console shows the cluster" 60 \
-    prints replica-3 curl --silent --header "Authorization: Bearer $token" 127.0.0.1:7300/api/cluster
+    prints dune curl --silent --header "Authorization: Bearer $token" 127.0.0.1:7300/api/cluster
 
 say "Prometheus finds no alert, and then a stopped replica"
 cp "$directory/tarball/share/quorate/prometheus/alerts.yml" "$directory"
