@@ -11,5 +11,5 @@ examples=$(mktemp -d)
 trap 'rm -r "$examples"' EXIT
 awk -v to="$examples" '/^```/ { file = "" } file { print >file } /^```python/ { file = to "/line_" NR ".py" }' docs/guides/python.md
 mypy --strict --package quorate_client
-mypy --strict "$examples" tests/external/python/test_tutorial.py
+mypy --strict "$examples" tests/external/python/test_tutorial.py src/python/examples/approver.py
 pytest --quiet -p no:cacheprovider -p pytester tests/external/python "$@"
