@@ -49,6 +49,7 @@ PAGES = [
     "docs/guides/python.md",
     "docs/guides/records.md",
     "docs/guides/testing.md",
+    "docs/examples/balances.md",
     "docs/examples/log.md",
     "src/guest/rust/examples/auction/README.md",
     "src/guest/rust/examples/registry/README.md",
