@@ -1,10 +1,9 @@
-//! Pins what execution counts, so that a refactoring cannot change results unnoticed (WK-1, PG-4).
+//! Pins what execution counts, so that a refactoring cannot change results unnoticed (WK-1).
 //!
 //! Work decides which operations are refused, and is part of the state as debt. So a change by one
 //! nanosecond splits a cluster whose replicas run different releases, and fails old ledgers.
 
 mod batches;
-mod programs;
 mod run;
 
 use quorate_message::version;

@@ -31,11 +31,13 @@ const ADVICE: &str = "This change needs a new protocol version: replicas with an
     split their cluster. Undo it, or see tests/fixtures/README.md.";
 
 fn record_if_asked() {
-    let path = fixture_path(version::LATEST, FILE);
-    if may_create(version::LATEST, &path) {
-        let mut file = GzEncoder::new(Vec::new(), Compression::best());
-        file.write_all(&wire::encode(&script::record())).expect("it is in memory");
-        crate::create(&path, &file.finish().expect("it is in memory"));
+    for version in version::SUPPORTED {
+        let path = fixture_path(version, FILE);
+        if may_create(version, &path) {
+            let mut file = GzEncoder::new(Vec::new(), Compression::best());
+            file.write_all(&wire::encode(&script::record(version))).expect("it is in memory");
+            crate::create(&path, &file.finish().expect("it is in memory"));
+        }
     }
 }
 

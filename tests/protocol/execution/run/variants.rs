@@ -3,9 +3,9 @@
 use super::step::{Answer, Input, Output, Step, requests_in};
 use bincode::error::{AllowedEnumVariants, DecodeError};
 use quorate_core::wire::{self, Wire};
-use quorate_kv::{CallFailure, KvOperation, KvOutcome, KvRefusal, KvResult, ProgramError};
+use quorate_kv::{ChangeCause, KvOperation, KvOutcome, KvRefusal, KvResult, PolicyError};
 use quorate_message::{Change, Command, CommandRefusal, CommandResult, ProposalStatus, Response};
-use quorate_state::{ClientRefusal, PolicyRefusal};
+use quorate_state::{ClientRefusal, Policy, PolicyRefusal};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For each enum, the indexes of the variants that were not seen.
@@ -17,8 +17,7 @@ struct Unseen(BTreeMap<&'static str, BTreeSet<u32>>);
 
 pub fn missing_in(run: &[Step]) -> Vec<String> {
     let mut unseen = Unseen::default();
-    // No module is known to cause this.
-    unseen.see(&CallFailure::Engine);
+    unseen.skip_programs();
     // Only another service than the store causes this.
     unseen.see(&PolicyRefusal::Unsupported);
     // This needs 100,000 clients, with megabytes of keys.
@@ -56,7 +55,23 @@ fn all_indexes<T: Wire>() -> BTreeSet<u32> {
 impl Unseen {
     fn see<T: Wire>(&mut self, value: &T) {
         let index: u32 = wire::decode_beginning(&wire::encode(value)).expect("an enum");
-        self.0.entry(std::any::type_name::<T>()).or_insert_with(all_indexes::<T>).remove(&index);
+        self.skip::<T>(&[index]);
+    }
+
+    fn skip<T: Wire>(&mut self, indexes: &[u32]) {
+        let unseen = self.0.entry(std::any::type_name::<T>()).or_insert_with(all_indexes::<T>);
+        unseen.retain(|index| !indexes.contains(index));
+    }
+
+    /// Only the WebAssembly programs of release 0.7 have used these variants.
+    fn skip_programs(&mut self) {
+        self.skip::<ChangeCause>(&[3]);
+        self.skip::<KvOperation>(&[11, 12]);
+        self.skip::<KvOutcome>(&[13]);
+        self.skip::<KvRefusal>(&[20]);
+        self.skip::<Policy>(&[3]);
+        self.skip::<PolicyError>(&[14]);
+        self.skip::<PolicyRefusal>(&[6, 7, 12]);
     }
 
     fn see_operation(&mut self, bytes: &[u8]) {
@@ -129,11 +144,7 @@ impl Unseen {
             KvRefusal::Limit(error) => self.see(error),
             KvRefusal::Denied(denial) => self.see(denial),
             KvRefusal::Policy(error) => self.see(error),
-            KvRefusal::Program(error) => self.see(error),
             _ => {}
-        }
-        if let KvRefusal::Program(ProgramError::Failed { failure, .. }) = refusal {
-            self.see(failure);
         }
     }
 

@@ -2,11 +2,9 @@
 
 use super::boundaries::at_limit;
 use super::policies::{amend, consent, propose, request_number, restore};
-use super::programs::install;
 use super::store::{grant, leased_put, transaction};
 use super::*;
 use quorate_core::wire;
-use quorate_kv::model::MODULES;
 use quorate_kv::random_operations::{draw_history, draw_shared};
 use quorate_kv::{
     Action, ConsentOperation, Edit, HistoryQuery, KvResult, LIMITED_KEY_BYTES, LeaseId,
@@ -25,6 +23,10 @@ pub fn record(run: &mut Recorder, random: &mut Random) {
 
 fn version_3() -> Parameters {
     Parameters { protocol_version: 3, ..parameters() }
+}
+
+fn version_4() -> Parameters {
+    Parameters { protocol_version: KEY_HISTORY, ..parameters() }
 }
 
 fn history(key: impl AsRef<[u8]>) -> KvOperation {
@@ -57,7 +59,6 @@ fn across_the_switch(run: &mut Recorder, random: &mut Random) {
     run.set_policy("joint/", Some(consent(2, &PARTIES)));
     run.set_policy("single/", Some(consent(1, &PARTIES)));
     run.set_policy("all/", Some(consent(4, &PARTIES)));
-    install(run, "count/", &MODULES[1]);
     changes_of_each_cause(run);
     let waiting = open(run, [Edit::put("joint/a", "late")]);
     enact_version(run, KEY_HISTORY);
@@ -96,7 +97,6 @@ fn changes_of_each_cause(run: &mut Recorder) {
     run.send(BOLT, [transaction([Action::put("owned/a", "v"), Action::delete("plain")])]);
     run.enact([amend("owned/a".into(), "bolt", Some("cora"))]);
     run.enact([amend("owned/a".into(), "cora", None)]);
-    run.send(BOLT, [b"pa", b"da"].map(|input| KvOperation::call(b"count/", input)));
 
     let revoke = KvOperation::Lease(LeaseOperation::Revoke(LeaseId(1)));
     run.send(BOLT, [grant(1), leased_put("leased", b"v", 1), revoke]);
@@ -113,7 +113,7 @@ fn changes_of_each_cause(run: &mut Recorder) {
 }
 
 fn read_each_cause(run: &mut Recorder) {
-    run.send(READER, ["plain", "owned/a", "count/a", "leased", "other", "never"].map(history));
+    run.send(READER, ["plain", "owned/a", "leased", "other", "never"].map(history));
     run.send(READER, ["single/a", "joint/a", "joint/ab", "all/a"].map(history));
 }
 
@@ -165,8 +165,8 @@ fn restored_before_the_switch(run: &mut Recorder) {
     run.finish_epoch();
     run.send(ACME, [b"d", b"e"].map(|key| KvOperation::put(key, b"version 4")));
     run.enact([Change::SetParameters {
-        from: parameters(),
-        to: Parameters { leases: 9, ..parameters() },
+        from: version_4(),
+        to: Parameters { leases: 9, ..version_4() },
     }]);
     run.finish_epoch();
     for first in [0, run.revision()] {
@@ -178,17 +178,17 @@ fn restored_before_the_switch(run: &mut Recorder) {
 fn ends_of_pages(run: &mut Recorder) {
     let put = |bytes| KvOperation::put(b"k", &vec![0; bytes]);
     for result_bytes in [2_559, 2_560] {
-        run.start("the largest page of a history", Parameters { result_bytes, ..parameters() });
+        run.start("the largest page of a history", Parameters { result_bytes, ..version_4() });
         run.send(ACME, [put(0), put(0), put(0), history("k")]);
     }
 
-    run.start("the most hashed bytes of a history", parameters());
+    run.start("the most hashed bytes of a history", version_4());
     for bytes in [1, 1 << 20, 1 << 20, 1 << 20, 1 << 20] {
         run.send(ACME, [put(bytes)]);
     }
     run.send(READER, [history("k")]);
 
-    run.start("the longest page of a history", parameters());
+    run.start("the longest page of a history", version_4());
     let key = [b'k'; 300];
     for _ in 0..MAX_HISTORY_CHANGES / 64 {
         let pairs = (0..32).map(|_| [KvOperation::put(&key, b""), KvOperation::delete(&key)]);
@@ -226,7 +226,7 @@ fn space_of_entries(run: &mut Recorder) {
         ("entries fill the quota of a party", 10, 0),
         ("entries fill their share", 50, 0),
     ] {
-        run.start(title, Parameters { data_bytes: 8_000, party_percent, ..parameters() });
+        run.start(title, Parameters { data_bytes: 8_000, party_percent, ..version_4() });
         run.set_policy("joint/", Some(consent(2, &PARTIES)));
         run.send(ACME, [KvOperation::put(b"other", &vec![0; other_bytes])]);
         let refused = shortest_refused_key(run);
@@ -238,7 +238,7 @@ fn space_of_entries(run: &mut Recorder) {
         run.send(ACME, [KvOperation::Size, KvOperation::Usage, history(longest)]);
     }
 
-    run.start("entries leave less room for keys", Parameters { data_bytes: 8_000, ..parameters() });
+    run.start("entries leave less room for keys", Parameters { data_bytes: 8_000, ..version_4() });
     run.set_policy("joint/", Some(consent(2, &PARTIES)));
     agree(run, [Edit::put("joint/a", "v")]);
     at_limit(run, BOLT, |bytes| KvOperation::put(b"k", &vec![0; bytes]));

@@ -8,7 +8,6 @@ mod epochs;
 mod governance;
 mod key_history;
 mod policies;
-mod programs;
 mod store;
 
 use super::step::{Input, Output, Player, Step};
@@ -21,6 +20,7 @@ use quorate_kv::{KvOperation, StoreSummary};
 use quorate_message::{
     Admins, Batch, BatchItem, ClientProfile, Genesis, Parameters, Request, Signed,
 };
+use quorate_state::versions::KEY_HISTORY;
 use quorate_state::{KeyRange, RawSnapshot, Right, Rights, State};
 use std::collections::BTreeMap;
 use world::{Cluster, SESSION, client_key};
@@ -43,18 +43,19 @@ const UNSIGNED: Signature = Signature([0; 64]);
 /// The usual time between two batches. It repays most debts.
 const PACE: Span = Span::seconds(10);
 
-pub fn record() -> List<Step> {
+pub fn record(version: u16) -> List<Step> {
     let mut run = Recorder::default();
     let mut random = Random::new(1);
-    key_history::record(&mut run, &mut random);
+    if version >= KEY_HISTORY {
+        key_history::record(&mut run, &mut random);
+    }
 
     // The run of version 3 has the other rules. They need not be repeated while it is replayed.
-    if crate::OLDEST == 3 {
+    if version > 3 && crate::OLDEST == 3 {
         return run.steps.into();
     }
     store::record(&mut run, &mut random);
     policies::record(&mut run, &mut random);
-    programs::record(&mut run, &mut random);
     governance::record(&mut run);
     epochs::record(&mut run);
     boundaries::record(&mut run);
@@ -75,7 +76,8 @@ fn limited_rights(write: bool) -> Rights {
 }
 
 fn parameters() -> Parameters {
-    Parameters { checkpoint_interval: 4, window: 8, ..Parameters::default() }
+    let protocol_version = crate::OLDEST;
+    Parameters { protocol_version, checkpoint_interval: 4, window: 8, ..Parameters::default() }
 }
 
 /// Four parties, of which two must approve a change.
