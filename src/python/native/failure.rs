@@ -2,7 +2,7 @@
 
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
-use quorate_client::{Denial, Error, KvRefusal, ProgramError, SubmitError};
+use quorate_client::{Denial, Error, KvRefusal, SubmitError};
 
 pyo3::create_exception!(_native, NativeError, PyException);
 
@@ -10,7 +10,6 @@ pyo3::create_exception!(_native, NativeError, PyException);
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     Refused,
-    ProgramRefused,
     Compacted,
     LeaseLost,
     Unavailable,
@@ -80,10 +79,6 @@ impl Failure {
 
     fn of_refusal(refusal: &KvRefusal) -> Failure {
         let kind = match refusal {
-            KvRefusal::Program(ProgramError::Refused { reason, .. }) => {
-                let reason = String::from_utf8_lossy(reason).into_owned();
-                return Failure { reason, ..Failure::new(Kind::ProgramRefused, refusal) };
-            }
             KvRefusal::Compacted => Kind::Compacted,
             KvRefusal::NoLease { .. } => Kind::LeaseLost,
             _ => Kind::Refused,

@@ -113,12 +113,6 @@ impl Operation {
     }
 
     #[staticmethod]
-    fn call(prefix: &[u8], input: &[u8], code: Option<&str>) -> PyResult<Operation> {
-        let code = code.map(str::parse).transpose().map_err(invalid)?;
-        Ok(Operation(KvOperation::Call { prefix: prefix.into(), input: input.into(), code }))
-    }
-
-    #[staticmethod]
     fn history(key: &[u8], until: u64, limit: u32) -> Operation {
         Operation(KvOperation::History(HistoryQuery { key: key.into(), until, limit }))
     }

@@ -100,11 +100,6 @@ pub(crate) enum Outcome {
         succeeded: bool,
         results: Vec<Outcome>,
     },
-    Called {
-        output: Vec<u8>,
-        code: String,
-        time: u64,
-    },
     Event {
         key: Vec<u8>,
         item: Option<PlainItem>,
@@ -179,9 +174,6 @@ impl Outcome {
                     .map(|outcome| Outcome::new(outcome, writers))
                     .collect(),
             },
-            KvOutcome::Called { code, output, time } => {
-                Outcome::Called { output: output.to_vec(), code: code.to_string(), time: time.0 }
-            }
             KvOutcome::Request(request, edits) => Outcome::of_request(*request, edits.0),
             KvOutcome::History(page) => Outcome::History {
                 present: page.present,

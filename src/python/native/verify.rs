@@ -20,10 +20,6 @@ pub(crate) struct Asked {
     revision: Option<u64>,
     /// In seconds.
     max_age: Option<f64>,
-    prefix: Option<Vec<u8>>,
-    code: Option<String>,
-    input: Option<Vec<u8>>,
-    reply: Option<Vec<u8>>,
 }
 
 impl Asked {
@@ -38,10 +34,6 @@ impl Asked {
             party: self.party.map(|party| party.parse()).transpose().map_err(invalid)?,
             revision: self.revision,
             max_age: self.max_age.map(Duration::try_from_secs_f64).transpose().map_err(invalid)?,
-            prefix: self.prefix.map(Into::into),
-            code: self.code.map(|code| code.parse()).transpose().map_err(invalid)?,
-            input: self.input.map(Into::into),
-            reply: self.reply.map(Into::into),
         };
         options.into_question(self.kind.parse().map_err(invalid)?).map_err(invalid)
     }

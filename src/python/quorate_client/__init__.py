@@ -18,12 +18,11 @@ from ._errors import (
     NotProvenError,
     NotSentError,
     OutcomeUnknownError,
-    ProgramRefusedError,
     RefusedError,
     UnavailableError,
 )
 from ._receipts import Question, Verdict, verify
-from ._results import Called, Change, ChangeRequest, Deleted, Edit, Event, Executed, Found, Gap, History, Item, TxnResult
+from ._results import Change, ChangeRequest, Deleted, Edit, Event, Executed, Found, Gap, History, Item, TxnResult
 from ._txn import Action, Condition, Delete, Get, Key, Put
 
 __all__ = [
@@ -32,7 +31,6 @@ __all__ = [
     "AsyncLease",
     "AsyncLock",
     "AsyncStream",
-    "Called",
     "Change",
     "ChangeRequest",
     "Client",
@@ -59,7 +57,6 @@ __all__ = [
     "NotProvenError",
     "NotSentError",
     "OutcomeUnknownError",
-    "ProgramRefusedError",
     "Put",
     "Question",
     "RefusedError",

@@ -11,7 +11,7 @@ from . import _native, _operations
 from ._errors import Error
 from ._native import Connection, Operation
 from ._operations import AnyKey, BaseLease, BaseLock, BaseStream, T, Task
-from ._results import Called, ChangeRequest, Deleted, Event, Executed, Found, History, Item, TxnResult
+from ._results import ChangeRequest, Deleted, Event, Executed, Found, History, Item, TxnResult
 from ._results import to_event, to_item, to_request
 from ._txn import Action, Condition, Data, Delete, Leased, Put, encode
 
@@ -92,10 +92,6 @@ class Client:
         Waiting for more than `timeout` seconds raises `TimeoutError`. Even a free lock takes two writes.
         """
         return Lock(self, ttl, encode(name), timeout)
-
-    def call(self, prefix: Data, input: Data, *, code: str | None = None, receipt: bool = False) -> Called:
-        """Calls the program of a prefix for this client's party. With `code`, only the module with that SHA-256 may run it."""
-        return self._run(_operations.call(prefix, input, code, receipt))
 
     def request_change(
         self, edits: Mapping[AnyKey, Data | None], *, replaces: Mapping[AnyKey, int] | None = None, receipt: bool = False

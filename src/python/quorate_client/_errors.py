@@ -19,10 +19,6 @@ class RefusedError(Error):
     """Proves the refusal, if you have asked for a receipt and it has arrived."""
 
 
-class ProgramRefusedError(RefusedError):
-    """A program has refused the call by its own rules. `reason` is what it has said."""
-
-
 class CompactedError(RefusedError):
     """The history of that revision was deleted. List the keys again, and watch from that list's revision."""
 

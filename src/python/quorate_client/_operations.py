@@ -10,8 +10,8 @@ from typing import Any, Generic, TypeVar
 from . import _native
 from ._errors import ConfigError, NoReceiptError, translated
 from ._native import Call, Connection, Operation
-from ._results import Called, ChangeRequest, Deleted, Edit, Executed, Found, Gap, History, Item, TxnResult
-from ._results import to_history_line, to_item, to_optional_item, to_request, to_time
+from ._results import ChangeRequest, Deleted, Edit, Executed, Found, Gap, History, Item, TxnResult
+from ._results import to_history_line, to_item, to_optional_item, to_request
 from ._txn import Action, Condition, Data, Delete, Get, Key, Put, encode, encode_optional
 
 T = TypeVar("T")
@@ -101,13 +101,6 @@ def txn(when: Iterable[Condition], then: Iterable[Action], otherwise: Iterable[A
     if not all(isinstance(condition, Condition) for condition in conditions):
         raise TypeError('a condition compares a field of a key, as in Key("price").value == "42"')
     return execute(Operation.txn(conditions, list(then), list(otherwise)), wants_receipt, create)
-
-
-def call(prefix: Data, input: Data, code: str | None, wants_receipt: bool) -> Task[Called]:
-    def create(revision: int, receipt: bytes, fields: Any) -> Called:
-        return Called(revision, receipt, fields["output"], fields["code"], to_time(fields["time"]))
-
-    return execute(Operation.call(encode(prefix), encode(input), code), wants_receipt, create)
 
 
 AnyKey = TypeVar("AnyKey", bound=Data)

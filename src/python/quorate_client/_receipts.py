@@ -28,10 +28,6 @@ class Question:
     party: str | None = None
     revision: int | None = None
     max_age: float | None = None
-    prefix: bytes | None = None
-    code: str | None = None
-    input: bytes | None = None
-    reply: bytes | None = None
 
     @staticmethod
     def state(
@@ -81,20 +77,6 @@ class Question:
     def history(key: Data, *, max_age: float | None = None) -> "Question":
         """Does the receipt show all changes of this key that the cluster still had on record?"""
         return Question(kind="history", key=encode(key), max_age=max_age)
-
-    @staticmethod
-    def call(
-        prefix: Data,
-        input: Data,
-        *,
-        code: str | None = None,
-        party: str | None = None,
-        reply: Data | None = None,
-        refused: bool = False,
-    ) -> "Question":
-        """Has the program accepted this call, or `refused` it with the reason `reply`? What you omit may be anything."""
-        kind = "refusal" if refused else "call"
-        return Question(kind=kind, prefix=encode(prefix), input=encode(input), code=code, party=party, reply=encode_optional(reply))
 
     @staticmethod
     def refusal(*, party: str | None = None) -> "Question":

@@ -81,17 +81,6 @@ class TxnResult(Executed):
 
 
 @dataclass(frozen=True)
-class Called(Executed):
-    """A call that its program has accepted."""
-
-    output: bytes
-    code: str
-    """The SHA-256 of the module that ran."""
-    time: datetime
-    """The agreed time, as the program saw it."""
-
-
-@dataclass(frozen=True)
 class Edit:
     """What a change request does to one key."""
 

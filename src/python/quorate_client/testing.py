@@ -9,7 +9,6 @@ import re
 import subprocess
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import ExitStack
-from os import PathLike
 from pathlib import Path
 from typing import Any
 
@@ -26,11 +25,9 @@ class Cluster(dev.DevCluster):
         resources: ExitStack,
         *options: str,
         byzantine: Mapping[str, str] | None = None,
-        programs: Mapping[str, str | PathLike[str]] | None = None,
         allow_idle: bool = False,
     ) -> None:
         options += tuple(f"--byzantine={replica}={behaviour}" for replica, behaviour in (byzantine or {}).items())
-        options += tuple(f"--program={prefix}={module}" for prefix, module in (programs or {}).items())
         super().__init__(resources.enter_context(dev.start(*options, judge=False)).printed)
         self._resources = resources
         self._allow_idle = allow_idle
@@ -72,7 +69,7 @@ def quorate(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    usage = "quorate(*options, byzantine={replica: behaviour}, programs={prefix: file}, allow_idle=False)"
+    usage = "quorate(*options, byzantine={replica: behaviour}, allow_idle=False)"
     config.addinivalue_line("markers", f"{usage}: the cluster of the fixture `quorate`, with options of `quorate dev`")
 
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the wheel that install.sh has installed, and checks its types and those of the examples in its guide.
 #
-# Usage: tests/external/python/run.sh [OPTION...]    options of pytest; after `cargo build` and tests/external/guests/build.sh
+# Usage: tests/external/python/run.sh [OPTION...]    options of pytest; after `cargo build`
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 export QUORATE=${QUORATE:-$PWD/target/debug/quorate} PATH=$PWD/target/python/bin:$PATH

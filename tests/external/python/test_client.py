@@ -4,13 +4,10 @@ import asyncio
 import hashlib
 import inspect
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 import quorate_client as qc
 from quorate_client import Delete, Get, Key, Put, Question
-
-BANK = Path(__file__).resolve().parents[3] / "target/guests/bank-rust.wasm"
 
 
 def test_both_clients_have_the_same_documented_methods():
@@ -156,21 +153,14 @@ def test_lock_excludes_threads_and_fences_a_former_holder(quorate):
     assert not first.is_held and client.get("alive") is None
 
 
-@pytest.mark.quorate(programs={"bank/": BANK})
-def test_calls_and_consent_have_receipts(quorate):
+def test_consent_and_refusals_have_receipts(quorate):
     acme = quorate.client("acme")
     bolt = quorate.client("bolt")
-    code = hashlib.sha256(BANK.read_bytes()).hexdigest()
-    called = acme.call("bank/", "issue bolt 5", code=code, receipt=True)
-    assert quorate.verify(called.receipt, Question.call("bank/", "issue bolt 5", code=code, reply="5")).time == called.time
-    with pytest.raises(qc.RefusedError, match="other code"):
-        acme.call("bank/", "total", code="0" * 64)
-    with pytest.raises(qc.ProgramRefusedError) as refusal:
-        bolt.call("bank/", "transfer acme 6", receipt=True)
-    assert refusal.value.reason == "insufficient funds"
-    quorate.verify(refusal.value.receipt, Question.call("bank/", "transfer acme 6", party="bolt", refused=True))
+    with pytest.raises(qc.RefusedError) as refusal:
+        bolt.put("acme/price", "0", receipt=True)
+    quorate.verify(refusal.value.receipt, Question.refusal(party="bolt"))
     with pytest.raises(qc.NotProvenError):
-        quorate.verify(refusal.value.receipt, Question.call("bank/", "transfer acme 6"))
+        quorate.verify(refusal.value.receipt, Question.change("acme/price", "0"))
 
     quorate.govern("policy", "set", "deals/", "consent", "--parties", "acme,bolt")
     quorate.verify(acme.get_with_receipt("deals/fee").receipt, Question.state("deals/fee", None))
@@ -230,11 +220,12 @@ def test_fixture_fails_a_test_in_which_a_correct_replica_has_crashed(pytester):
     result.stdout.fnmatch_lines(["*the cluster's verdict*"])
 
 
-@pytest.mark.quorate(programs={"bank/": BANK})
+@pytest.mark.quorate(byzantine={"cora": "client-liar"})
 class TestWithTwoMarks:
     @pytest.mark.quorate(allow_idle=True)
     def test_both_apply(self, quorate):
-        assert quorate.client("acme").call("bank/", "total").output == b"0"
+        assert quorate._call("GET", "faults")["replicas"][2]["behaviour"] == "client-liar"
+        assert quorate._allow_idle
 
 
 def test_watch_of_an_oversized_key_is_refused_before_it_can_break_the_connections(quorate):
