@@ -29,7 +29,6 @@ const FILES: &[(&str, &str, &str)] = &[
     asset!("dom.js", SCRIPT),
     asset!("faults.js", SCRIPT),
     asset!("governance.js", SCRIPT),
-    asset!("programs.js", SCRIPT),
     asset!("protocol.js", SCRIPT),
 ];
 

@@ -1,7 +1,7 @@
 // The console of a real `quorate demo`. The tests share its cluster, and run in order: a liar stays flagged.
 
 import assert from 'node:assert/strict';
-import { copyFile, mkdtemp, readFile, rm } from 'node:fs/promises';
+import { mkdtemp, readFile, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
@@ -193,21 +193,6 @@ describe('the console of a demo', () => {
     assert.match(await request.locator('ins').textContent(), /150/);
     assert.match(await page.locator('table', { hasText: 'Policy' }).textContent(), /contracts\/.*2 of acme, bolt, cora/);
     await checkLayout(page, 'consent');
-  });
-
-  test('shows a program with its calls', async () => {
-    const cwd = join(directory, 'demo');
-    const keys = ['acme', 'bolt', 'dune'].map((party) => `--admin-key keys/admin-${party}.key`).join(' ');
-    const acme = 'config/client-acme.toml';
-    await copyFile(new URL('../../../target/guests/bank-rust.wasm', import.meta.url), join(cwd, 'bank.wasm'));
-    await runQuorate(cwd, `policy set bank/ program --code bank.wasm --parties acme ${keys}`, acme);
-    const programs = region('Programs');
-    await programs.getByRole('button', { name: 'Show calls' }).click();
-    await programs.getByText('No recent call').waitFor();
-    await runQuorate(cwd, ['call', 'bank/', 'issue bolt 100'], acme);
-    await programs.locator('tr', { hasText: 'bank/balance/bolt = 100' }).getByText('acme').waitFor();
-    await checkLayout(page, 'programs');
-    await programs.getByRole('button', { name: 'Hide calls' }).click();
   });
 
   test("keeps a party's request in sight while another party floods", async () => {

@@ -42,8 +42,6 @@ if [[ -z ${QUORATE:-} ]]; then
     QUORATE=$target/debug/quorate
 fi
 
-[[ -f target/guests/bank-rust.wasm ]] || tests/external/guests/build.sh
-
 CHROMIUM=$(command -v "${CHROMIUM:-chromium}")
 export QUORATE CHROMIUM NODE_PATH=$modules/node_modules
 node --test --test-reporter=spec tests/external/browser/*.test.mjs

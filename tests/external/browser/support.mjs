@@ -94,9 +94,9 @@ export async function savePartAbove(page, locator, name) {
   await page.screenshot({ path: join(SCREENSHOTS, `${name}.png`), clip });
 }
 
-/** Runs a command in the directory of a demo, by default as its first client. An array may have arguments with spaces. */
+/** Runs a command in the directory of a demo, by default as its first client. */
 export function runQuorate(cwd, command, config = 'config/client-acme.toml') {
-  const words = Array.isArray(command) ? command : command.split(' ');
+  const words = command.split(' ');
   return promisify(execFile)(resolvePath(QUORATE), [...words, '--config', config, '--timeout', `${TIMEOUT_MS}ms`], { cwd });
 }
 

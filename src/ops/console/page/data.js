@@ -208,8 +208,7 @@ const QUESTIONS = {
   state: ['What did a key hold recently, and who agreed?', 'key', 'value', 'absent', 'consent', 'party', 'max_age'],
   change: ['Was a change made at some time?', 'key', 'value', 'absent', 'consent', 'party', 'revision'],
   history: ['What is the history of a key?', 'key', 'max_age'],
-  call: ['Did a program accept a call?', 'prefix', 'code', 'party', 'input', 'reply'],
-  refusal: ['Was an operation or a call refused?', 'party', 'prefix', 'code', 'input', 'reply'],
+  refusal: ['Was an operation refused?', 'party'],
   operation: ['Is this receipt or evidence genuine?'],
 };
 
@@ -220,10 +219,6 @@ const FIELDS = {
   party: { label: 'Party (optional)' },
   max_age: { label: 'Maximum age, e.g. 10m (optional)' },
   revision: { label: 'Revision (optional)', encode: (text) => text.replace(/(?<=\d),(?=\d{3})/g, '') },
-  prefix: { label: 'Prefix of the program', encode: toHex },
-  code: { label: 'SHA-256 of its code (optional)' },
-  input: { label: 'Input (optional)', encode: toHex },
-  reply: { label: 'Reply (optional)', encode: toHex },
 };
 
 /** The form in which the user chooses a question. It shows only the fields of that question. */

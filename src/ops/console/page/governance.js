@@ -1,11 +1,10 @@
-// The Governance view: policies, programs, proposals and change requests, with their approvals. Voting needs an admin key, which the console never has.
+// The Governance view: policies, proposals and change requests, with their approvals. Voting needs an admin key, which the console never has.
 //
 // No party can hide what the others ask for: each has its own card with a few headers, and only the entry that
 // the user selects has a diff.
 
 import { ApiError, get, poll } from './api.js';
 import { button, card, columns, empty, h, loading, notice, patch, pill, plural, table } from './dom.js';
-import { programsCard } from './programs.js';
 
 const SIGNS = { add: '+', remove: '−', same: ' ' };
 const POLL_PAUSE_MS = 3000;
@@ -17,7 +16,6 @@ export function openGovernance(root, signal) {
   const content = h('div.stack', loading('Reading proposals…'));
   root.append(problems.proposals, problems.requests, content);
 
-  const programs = programsCard(signal, draw);
   /** The last response for each list. */
   const lists = { proposals: null, requests: null };
   const view = {
@@ -66,7 +64,7 @@ export function openGovernance(root, signal) {
     const tooLarge = governance?.too_large ?? [];
     const requests = lists.requests?.requests.map(requestEntry) ?? [];
     patch(content,
-      governance ? [rules(governance), policies(governance), programs(governance.programs)] : placeholder('proposals', 'Reading proposals…'),
+      governance ? [rules(governance), policies(governance)] : placeholder('proposals', 'Reading proposals…'),
       cardsByProposer('Proposals', proposals, view),
       governance && proposals.length === 0 && tooLarge.length === 0 && h('div.card', empty('No open proposals',
         'Administrators propose changes of members, clients, policies and parameters. See ', h('code', 'quorate proposal --help'), '.')),
