@@ -11,10 +11,8 @@ choose one of these questions:
              --key, --value or --absent; optionally --consent-of, --by-party, --revision
   history    What is the history of this key?
              --key; optionally --max-age
-  call       Did a program accept this call?
-             --prefix; optionally --code-hash, --by-party, --input, --reply
-  refusal    Was an operation refused, or did a program refuse this call?
-             optionally --by-party, or the options of a call
+  refusal    Was an operation refused?
+             optionally --by-party
   operation  Is the receipt genuine, and what was carried out?
 
 If the cluster was restored, pass the new cluster's file as --restored, to refuse what the restore
@@ -27,7 +25,7 @@ Exit status:
   2  wrong usage
   4  the receipt is not genuine, proves something else, or was undone by a restore
   7  a file is unreadable or of another protocol version, the receipt is for an operation that a
-     later version has added, or a cluster file is unusable
+     later version has added or that only release 0.7 supports, or a cluster file is unusable
 """
 
 # This script shares no code with Quorate. It follows docs/spec/receipt-format.md, and has the same parts:
@@ -481,8 +479,15 @@ def verify(receipt, cluster_file, cluster_id, restore_point):
     operation = find_operation(file.request, claim)
     require(claim.result == H(file.result), "the claim is for another result")
 
-    # An operation keeps its meaning in all later versions. But of a new one, we cannot even tell
-    # whether it was refused.
+    # We check this after the signatures, so that a forgery cannot pass for a receipt of release 0.7.
+    if operation.startswith((CALL, UPLOAD)):
+        raise InputError(
+            "this is the receipt of a call or an upload of a WebAssembly program, "
+            "which only release 0.7 supports: verify it with that release"
+        )
+
+    # Any other operation keeps its meaning in all later versions. But of a new one, we cannot even
+    # tell whether it was refused.
     if epoch.version > LATEST_VERSION and not is_known(operation):
         require_version("receipt", epoch.version)
 
@@ -678,9 +683,9 @@ MAX_REFUSAL_BYTES = 64 << 10
 FUTILE_VOTES = (bytes(8) + encode(1, 4), bytes(8) + encode(3, 4))
 # How the result of another service's operation begins if that service returned an error.
 SERVICE_ERROR = b"\0" + encode(1, 4)
-# How a call begins, and its result if the program itself has refused it.
+# How the two operations begin that only release 0.7 supports.
 CALL = encode(11, 4)
-REFUSED_BY_PROGRAM = encode(1, 4) + encode(20, 4) + encode(2, 4)
+UPLOAD = encode(12, 4)
 # How an operation begins that a version has added, and one that reads the history of a key.
 MARK = b"quorate1 version"
 HISTORY = MARK + encode(4, 2) + encode(13, 4)
@@ -692,7 +697,7 @@ STATUSES = ["open", "executed", "withdrawn", "rejected", "stale", "superseded"]
 def is_known(operation):
     """Whether this script knows how the result of an operation shows its outcome."""
     of_other_services = [b"\0", b"\1"]
-    of_store = [encode(tag, 4) for tag in range(13)]
+    of_store = [encode(tag, 4) for tag in range(11)]
     commands = [b"quorate1 command" + encode(tag, 4) for tag in range(5)]
     marks = [MARK + encode(version, 2) for version in range(LATEST_VERSION + 1)]
     return operation.startswith((*of_other_services, *of_store, *commands, *marks, b"quorate1 clients"))
@@ -716,7 +721,7 @@ def find_outcome(operation, result):
 
 
 def interpret(operation, result):
-    """Returns the outcome, the puts and deletes that it shows, and the read, history, change request or call."""
+    """Returns the outcome, the puts and deletes that it shows, and the read, history or change request."""
     effects = Record(
         outcome=find_outcome(operation, result),
         revision=None,
@@ -725,11 +730,9 @@ def interpret(operation, result):
         read=None,
         history=None,
         request=None,
-        call=None,
         has_failed_condition=False,
     )
-    is_refused_call = operation.startswith(CALL) and result.startswith(REFUSED_BY_PROGRAM)
-    if effects.outcome in (REFUSED, UNKNOWN) and not is_refused_call:
+    if effects.outcome in (REFUSED, UNKNOWN):
         return effects
     try:
         if effects.outcome == DONE:
@@ -757,10 +760,6 @@ def interpret(operation, result):
                 if effects.request.status == "executed":
                     effects.is_write = True
                     effects.changes = effects.request.edits
-            case 11:
-                call = Reader(operation[4:]).to_end(read_call)
-                call.code, call.output = Reader(result).to_end(read_call_refusal if is_refused_call else read_call_result)
-                effects.call = call
     except NotProvenError:
         # The result was dropped, or has another form. So the receipt proves no change.
         pass
@@ -923,23 +922,6 @@ def read_consent_result(r):
     return request
 
 
-def read_call(r):
-    return Record(prefix=r.bytes(), input=r.bytes(), expected_code=r.opt(lambda r: r.take(32)))
-
-
-def read_call_result(r):
-    skip_result_head(r, outcome_tag=13)
-    code = r.take(32)
-    output = r.bytes()
-    r.u64()  # the agreed time, which the claim has, too
-    return code, output
-
-
-def read_call_refusal(r):
-    r.take(len(REFUSED_BY_PROGRAM))
-    return r.take(32), r.bytes()
-
-
 def read_edit(r):
     key = r.bytes()
     value = r.opt(Reader.bytes)
@@ -1010,9 +992,7 @@ def require_kind(is_right_kind, effects, needed):
 
 def name_kind(effects):
     if effects.outcome == REFUSED:
-        return "a call that its program REFUSED" if effects.call else "an operation that was REFUSED"
-    if effects.call:
-        return "a call that its program accepted"
+        return "an operation that was REFUSED"
     if effects.history:
         return "the history of a key"
     if effects.read:
@@ -1148,27 +1128,9 @@ def answer_history(proven, effects, question):
     require(is_only_page, "the receipt shows only a part of the key's history")
 
 
-def answer_call(proven, effects, question):
-    is_accepted = effects.call and effects.outcome != REFUSED
-    require_kind(is_accepted, effects, "the receipt of a call that its program accepted")
-    require_call(effects.call, question)
-
-
 def answer_refusal(proven, effects, question):
-    is_refused = effects.outcome == REFUSED
-    if question.prefix is None:
-        require_kind(is_refused, effects, "the receipt of an operation that was refused")
-        require_party(unpad_name(proven.claim.party), question.party)
-    else:
-        require_kind(is_refused and effects.call, effects, "the receipt of a call that its program refused")
-        require_call(effects.call, question)
-
-
-def require_call(call, question):
-    found = {"prefix": call.prefix, "code": call.code, "party": call.party, "input": call.input, "reply": call.output}
-    for field, value in found.items():
-        is_as_asked = getattr(question, field) in (None, value)
-        require(is_as_asked, f"the receipt is for a call with another {field} than the one that you asked about")
+    require_kind(effects.outcome == REFUSED, effects, "the receipt of an operation that was refused")
+    require_party(unpad_name(proven.claim.party), question.party)
 
 
 def answer_operation(proven, effects, question):
@@ -1180,7 +1142,6 @@ RULES = {
     "state": answer_state,
     "change": answer_change,
     "history": answer_history,
-    "call": answer_call,
     "refusal": answer_refusal,
     "operation": answer_operation,
 }
@@ -1197,7 +1158,6 @@ MAX_QUOTED_BYTES = 64
 def tell_answer(proven, effects, question, change):
     at = show_second(proven.claim.time)
     sender = tell_author(find_sender(proven.claim))
-    call = effects.call
     match question.kind:
         case "state":
             sentence = tell_state(question, change, at)
@@ -1205,12 +1165,6 @@ def tell_answer(proven, effects, question, change):
             sentence = tell_change(question, change, effects.history, at)
         case "history":
             sentence = tell_history(effects.history, at)
-        case "call":
-            accepted = f"accepted the call {quote(call.input)} from {sender} at {at}"
-            sentence = f"the program at {quote(call.prefix)} {accepted}, and replied {quote(call.output)}."
-        case "refusal" if question.prefix is not None:
-            refused = f"REFUSED the call {quote(call.input)} from {sender} at {at}"
-            sentence = f"the program at {quote(call.prefix)} {refused}, with the reason {quote(call.output)}."
         case "refusal":
             sentence = f"the cluster REFUSED an operation of {sender} at {at}."
         case "operation":
@@ -1330,12 +1284,10 @@ def list_unproven(proven, effects, question, change):
                 "This change passes even if a later one has undone it. "
                 "To learn what the key holds now, ask the question 'state' of a new receipt."
             )
-        case "call":
-            yield "changed_keys", "The receipt does not show which keys the program has changed. A ledger does."
-        case "refusal" | "operation" if question.prefix is None:
+        case "refusal" | "operation":
             yield "relevance", (
                 "The receipt of any such operation passes, so read below which one this is. "
-                "To check a key or a call, ask a more specific question."
+                "To check a key, ask a more specific question."
             )
     is_executed = effects.request and effects.request.status == "executed"
     if is_executed or (history and any(line.parties for line in history.changes)):
@@ -1371,18 +1323,12 @@ def judge(receipt, cluster_text, cluster_id, restore_point, question):
     proven = verify(receipt, parse_cluster_file(cluster_text), cluster_id, restore_point)
     claim = proven.claim
     effects = interpret(proven.operation, proven.result)
-    party = unpad_name(claim.party)
-    if effects.call and party:
-        effects.call.party = party
-    else:
-        # Only the client of a party can call a program.
-        effects.call = None
     if effects.history:
         # The page's own flag depends on the restored data, whose author could clear it.
         effects.history.is_cluster_restored |= proven.is_cluster_restored
     change = answer(proven, effects, question)
 
-    sender = {"client": claim.client, "client_name": unpad_name(claim.client_name), "party": party}
+    sender = {"client": claim.client, "client_name": unpad_name(claim.client_name), "party": unpad_name(claim.party)}
     is_executed = effects.request and effects.request.status == "executed"
     if effects.history or (is_executed and not has_executed(claim, effects.request)):
         # A script that checks who wrote a value must not find a reader in that place.
@@ -1400,7 +1346,6 @@ def judge(receipt, cluster_text, cluster_id, restore_point, question):
         "epoch_ended_at_seq": proven.epoch_end,
         "attested_by_replicas": [show(signer.name) for signer in proven.signers],
         "change_request": effects.request and show_request(effects.request),
-        "call": effects.call and show_call(effects.call, effects.outcome),
         "read": effects.read and {"key": show(effects.read.key), "value": show(effects.read.value)},
         "history": effects.history and show_history(effects.history),
         "changes": [show_change(change) for change in effects.changes],
@@ -1473,15 +1418,6 @@ def show_history_line(line):
     }
 
 
-def show_call(call, outcome):
-    return {
-        "prefix": show(call.prefix),
-        "code": call.code.hex(),
-        "input": show(call.input),
-        "refusal" if outcome == REFUSED else "output": show(call.output),
-    }
-
-
 def show_request(request):
     return {
         "number": request.number,
@@ -1505,8 +1441,7 @@ OPTIONS = {
     "state": (["key"], ["value", "absent", "consent", "party", "max_age"]),
     "change": (["key"], ["value", "absent", "consent", "party", "revision"]),
     "history": (["key"], ["max_age"]),
-    "call": (["prefix"], ["code", "party", "input", "reply"]),
-    "refusal": ([], ["prefix", "code", "party", "input", "reply"]),
+    "refusal": ([], ["party"]),
     "operation": ([], []),
 }
 
@@ -1606,10 +1541,6 @@ def parse_arguments(arguments):
     parser.add_argument("--by-party", dest="party", type=parse_party)
     parser.add_argument("--max-age", metavar="DURATION", type=parse_duration)
     parser.add_argument("--revision", type=parse_revision)
-    parser.add_argument("--prefix", type=os.fsencode)
-    parser.add_argument("--code-hash", dest="code", metavar="SHA256", type=parse_digest)
-    parser.add_argument("--input", type=os.fsencode)
-    parser.add_argument("--reply", type=os.fsencode)
 
     require_unambiguous(parser, arguments)
     options, unexpected = parser.parse_known_args(arguments)
@@ -1624,8 +1555,6 @@ def require_one_question(parser, options):
     names = {name for needed, others in OPTIONS.values() for name in needed + others}
     given = {name for name in names if getattr(options, name) is not None and getattr(options, name) is not False}
     needed, others = OPTIONS[options.kind]
-    if given & {"code", "input", "reply"} and options.kind == "refusal":
-        needed = ["prefix"]
     for name in sorted(set(needed) - given):
         parser.error(f"the question '{options.kind}' needs --{name}")
     for name in sorted(given - set(needed + others)):

@@ -27,7 +27,7 @@ from receipts import APPROVED, BINARY, NOT_PROVEN, VALID, counted, encode, quora
 from tutorial import reserve_port
 
 PARTIES = ["acme", "bolt", "cora", "dune"]
-BYTES = ["key", "value", "prefix", "input", "reply"]
+BYTES = ["key", "value"]
 
 
 # The front ends. Each returns the verdict's sentence, or else the reason why the receipt proves nothing.
@@ -102,9 +102,6 @@ def ask_python(cluster, receipt, question):
     kind = options.pop("question")
     if options.pop("absent", False):
         options["value"] = None
-    if kind == "refusal" and "prefix" in options:
-        kind = "call"
-        options["refused"] = True
     asked = getattr(quorate_client.Question, kind)(**options)
     try:
         return passed(quorate_client.verify(receipt, asked, cluster=cluster.file, cluster_id=cluster.id).sentence)
@@ -135,11 +132,9 @@ def config_of(party):
 
 def collect_receipts(cluster):
     """acme and bolt make eve and mallory signers, and then revoke mallory."""
-    Path("paying.wasm").write_bytes(receipts.assemble_program())
     for change in [
         "policy set signers/ consent --parties acme,bolt,cora --needed 2",
         "policy set names/ owned --parties acme,bolt,cora",
-        "policy set pay/ program --code paying.wasm --parties cora",
     ]:
         cluster.run(f"{change} {APPROVED}", config_of("acme"))
     cluster.run(f"client add bolt-payments --dir bp --allow rw:names/ {signed_by('cora', 'acme', 'bolt')}", config_of("cora"))
@@ -175,8 +170,6 @@ def collect_receipts(cluster):
         "failed transaction": cluster.receipt("txn 'if absent names/bolt-iban' 'put names/bolt-iban CORA'", by_payments),
         "delete": cluster.receipt("del names/bolt-iban", by_payments),
         "delete of nothing": cluster.receipt("txn 'del names/bolt-iban'", by_payments),
-        "call": of("cora", "call pay/ 70"),
-        "refused call": of("cora", "call pay/ 7"),
     }
 
 
@@ -188,7 +181,6 @@ def list_questions(names):
     iban = {"key": "names/bolt-iban", "value": "CORA"}
     both = {"consent": ["acme", "bolt"]}
     grants = ["approval", "repeated approval", "history before the revocation", "history", "old page of the history"]
-    refusals = ["refused put", "refused call"]
     by_kind = {
         "state": [
             (mallory, ["get before the revocation", "history before the revocation"]),
@@ -217,17 +209,12 @@ def list_questions(names):
             ({"key": "signers/mallory"}, ["history before the revocation", "history"]),
             ({"key": "signers/mallory", "max_age": 0.001}, []),
         ],
-        "call": [
-            ({"prefix": "pay/", "input": "70", "party": "cora", "reply": "paid"}, ["call"]),
-            ({"prefix": "pay/", "input": "70", "party": "bolt"}, []),
-            ({"prefix": "pay/", "input": "7"}, []),
-        ],
         "refusal": [
-            ({}, refusals),
+            ({}, ["refused put"]),
+            ({"party": "cora"}, ["refused put"]),
             ({"party": "bolt"}, []),
-            ({"prefix": "pay/", "input": "7", "party": "cora"}, ["refused call"]),
         ],
-        "operation": [({}, [name for name in names if name not in refusals])],
+        "operation": [({}, [name for name in names if name != "refused put"])],
     }
     return [({"question": kind, **options}, proofs) for kind, rows in by_kind.items() for options, proofs in rows]
 

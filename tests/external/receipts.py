@@ -48,6 +48,8 @@ VALID = 0
 USAGE = 2
 NOT_PROVEN = 4
 UNUSABLE = 7
+# The receipt is genuine, so the error must not cast doubt on it.
+NEEDS_RELEASE_0_7 = r"(?s)\A(?!.*(damaged|forged|NOT proven)).*release 0\.7"
 
 spec = importlib.util.spec_from_file_location("script", ROOT / "scripts/verify-receipt.py")
 script = importlib.util.module_from_spec(spec)
@@ -196,7 +198,7 @@ class Cluster:
         return base64.b64decode(response.get("receipt") or sys.exit(f"{method}: {response}"))
 
     def prepare_deal(self):
-        self.run(f"client add shop --dir shop --allow rw:deal/ --allow rw:pay/ {APPROVED}")
+        self.run(f"client add shop --dir shop --allow rw:deal/ {APPROVED}")
         self.run("client add app --dir app --allow rw:deal/ " + signed_by("bolt", "acme", "cora"))
         self.run(f"policy set deal/ consent --parties bolt,acme --needed 2 --force {APPROVED}")
 
@@ -341,7 +343,7 @@ def check_options(cluster):
         judge("options", code, put, cluster.first_file, f"--cluster-id {cluster.id} --question change {options}")
 
     # Each command line of release 0.6 fails, and names the new spelling.
-    for options in ["", "--expect-key n --expect-value=-5", "--expect-refusal", "--expect-call pay/"]:
+    for options in ["", "--expect-key n --expect-value=-5", "--expect-refusal"]:
         for run in [run_binary, run_script]:
             code, _, errors = run(["judged.receipt", "--cluster", "judged.toml", "--cluster-id", cluster.id, *options.split()])
             assert code == USAGE and "--question" in errors, f"{options}: {code} {errors}"
@@ -473,58 +475,6 @@ def check_histories(cluster):
     check_page(f"--revision {agreed}", [consented], [held("deal/fee", "100"), raised, gone])
     for question, fate in [(consented, "CHANGED again"), (deleted("deal/fee"), "EXISTED"), (written("deal/fee", "120"), "still")]:
         assert fate in verdict_on(cluster, latest, question)
-
-
-def assemble_program():
-    """A module that replies "paid", but traps if its input is empty, and refuses one byte with "p"."""
-
-    def sized(content):
-        return bytes([len(content)]) + content
-
-    def section(number, *items):
-        return bytes([number]) + sized(bytes([len(items)]) + b"".join(items))
-
-    def imported(name, signature):
-        return sized(b"quorate") + sized(name) + bytes([0, signature])
-
-    # if input() == 0 { unreachable }; if input() == 1 { refuse(0, 1) }; reply(0, 4)
-    body = bytes.fromhex("00 1000 45 0440 00 0b 1000 4101 46 0440 4100 4101 1002 0b 4100 4104 1001 0b")
-    return b"".join([
-        b"\0asm\1\0\0\0",
-        section(1, bytes.fromhex("60 00 017f"), bytes.fromhex("60 027f7f 00"), bytes.fromhex("60 00 00")),
-        section(2, imported(b"input", 0), imported(b"reply", 1), imported(b"refuse", 1)),
-        section(3, b"\2"),
-        section(5, b"\0\1"),
-        section(7, sized(b"memory") + b"\2\0", sized(b"call") + b"\0\3"),
-        section(10, sized(body)),
-        section(11, bytes.fromhex("00 4100 0b") + sized(b"paid")),
-    ])
-
-
-def check_calls(cluster):
-    module = assemble_program()
-    Path("paying.wasm").write_bytes(module)
-    cluster.run(f"policy set pay/ program --code paying.wasm {APPROVED}", OF_ACME)
-    code = hashlib.sha256(module).hexdigest()
-
-    accepted = cluster.receipt(f"call pay/ 70 --expect-code {code}", OF_ACME)
-    parts = [f"--code-hash {code}", "--by-party acme", "--input 70", "--reply paid"]
-    right = [f"--question call --prefix pay/ {part}" for part in ["", *parts, " ".join(parts)]]
-    others = [f"--code-hash {'0' * 64}", "--by-party bolt", "--input 7", "--input ''", "--reply ''"]
-    refusal = f"{REFUSAL} --prefix pay/"
-    wrong = [refusal, "--question call --prefix pay", "--question call --prefix ''", *(f"--question call --prefix pay/ {other}" for other in others)]
-    facts = check(cluster, "accepted call", accepted, right, [*wrong, written("pay/", "70")])
-    assert facts["call"] == {"prefix": "pay/", "code": code, "input": "70", "output": "paid"}, facts
-    for options in [*parts, "--question call --prefix pay/ --key a --absent"]:
-        judge("half a call", USAGE, accepted, cluster.first_file, f"--cluster-id {cluster.id} {options}")
-
-    exact = f"{refusal} --code-hash {code} --by-party acme --input 8 --reply p"
-    wrong = ["--question call --prefix pay/", refusal + "x", *(f"{refusal} {other}" for other in others)]
-    facts = check(cluster, "refused call", cluster.receipt("call pay/ 8", OF_ACME), [refusal, exact], wrong, is_refusal=True)
-    assert facts["call"] == {"prefix": "pay/", "code": code, "input": "8", "refusal": "p"}, facts
-    for case, call in [("failed call", "''"), ("call of other code", f"70 --expect-code {'0' * 64}")]:
-        check(cluster, case, cluster.receipt(f"call pay/ {call}", OF_ACME), [], ["--question call --prefix pay/", refusal], is_refusal=True)
-    check(cluster, "put that looks like a call", cluster.receipt("put pay 70"), [], ["--question call --prefix pay"])
 
 
 def check_large_values(cluster):
@@ -714,6 +664,11 @@ def check_faulty_quorum(cluster, genuine):
         for options in ["", REFUSAL]:
             judge(case, NOT_PROVEN, receipt, cluster.first_file, f"--cluster-id {cluster.id} {options}")
 
+    upload = script.UPLOAD + counted(b"module")
+    for result in [bytes(12), encode(1, 4), b""]:
+        receipt = signed(upload, result)
+        judge("upload", UNUSABLE, receipt, cluster.first_file, f"--cluster-id {cluster.id}", error=NEEDS_RELEASE_0_7)
+
     file = decode(genuine)
     file.request.key = encode(1, 32)
     file.signature = encode(1, 32) + bytes(32)
@@ -790,8 +745,7 @@ def check_later_version(cluster, of_epoch_0):
     put = decode(of_epoch_1).request.operations[0]
     judge("known operation", VALID, signed(put), later_file, f"{trusted} {written('debt', '800')}")
     judge("known operation", NOT_PROVEN, signed(put), later_file, f"{trusted} {written('debt', '1')}")
-    upload = encode(12, 4) + counted(b"module")
-    for known in [upload, script.HISTORY, b"\0deposit", b"quorate1 command" + encode(4, 4), b"quorate1 clients" + bytes(4)]:
+    for known in [script.HISTORY, b"\0deposit", b"quorate1 command" + encode(4, 4), b"quorate1 clients" + bytes(4)]:
         judge(f"known operation {known}", VALID, signed(known), later_file, trusted)
     for unknown in [b"quorate1 version" + encode(5, 2) + put, encode(99, 4), b"quorate1 command" + encode(99, 4)]:
         for options in ["", REFUSAL, written("debt", "800")]:
@@ -897,7 +851,6 @@ def check_live_cluster(resources):
     check_histories(cluster)
     check_refusals(cluster)
     check_transactions(cluster)
-    check_calls(cluster)
     check_large_values(cluster)
     check_dropped_result(cluster)
     check_forged_cluster_file(cluster, genuine)
@@ -914,7 +867,7 @@ def check_live_cluster(resources):
     print("both verifiers are right about all kinds of operations and forgeries")
 
 
-# Damaged fixtures.
+# Fixtures, and damaged copies of them.
 
 
 def mutate(receipt, rng):
@@ -974,12 +927,34 @@ def check_fixtures():
     print(f"both verifiers accept {len(paths)} fixtures, and refuse {mutants} mutants of them")
 
 
+def check_receipts_of_calls():
+    """Release 0.7.0 has saved these files, and was the last to run WebAssembly programs."""
+    directory = ROOT / "tests/fixtures/programs"
+    cluster_text = (directory / "cluster.toml").read_text()
+    for name in ["receipt-of-call", "receipt-of-refused-call"]:
+        receipt = (directory / name).read_bytes()
+        trusted = f"--cluster-id {decode(receipt).cluster.hex()}"
+        for question in [ANY, REFUSAL, held("a", "1"), written("a", "1"), "--question history --key a"]:
+            judge(name, UNUSABLE, receipt, cluster_text, f"{trusted} {question}", error=NEEDS_RELEASE_0_7)
+
+        for case, change in {
+            "a broken vote": lambda file: setattr(file.votes[0], "signature", file.signature),
+            "a broken signature of the client": lambda file: setattr(file, "signature", file.votes[0].signature),
+            "another result": lambda file: setattr(file, "result", b""),
+        }.items():
+            file = decode(receipt)
+            change(file)
+            judge(f"{name} with {case}", NOT_PROVEN, encode_file(file), cluster_text, trusted)
+    print("both verifiers leave the genuine receipts of calls to release 0.7")
+
+
 def main():
     os.environ.pop("QUORATE_CONFIG", None)
     with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
         with contextlib.ExitStack() as resources:
             check_live_cluster(resources)
         check_fixtures()
+        check_receipts_of_calls()
 
 
 if __name__ == "__main__":
