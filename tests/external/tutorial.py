@@ -19,8 +19,8 @@ The pages have these kinds of fenced blocks:
 
 The operators' guides name a host in each prompt, and tests/external/operators runs them.
 
-Only the ports are changed, to free ones. Both forms need etcdctl. The guides also need curl, etcd, jq, openssl, and Rust's target
-wasm32-unknown-unknown, and tests/external/python/install.sh must have run.
+Only the ports are changed, to free ones. Both forms need etcdctl. The guides also need curl, etcd, jq and openssl, and
+tests/external/python/install.sh must have run.
 """
 
 import contextlib
@@ -51,8 +51,6 @@ PAGES = [
     "docs/guides/testing.md",
     "docs/examples/balances.md",
     "docs/examples/log.md",
-    "src/guest/rust/examples/auction/README.md",
-    "src/guest/rust/examples/registry/README.md",
 ]
 BLOCK = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PORT = re.compile(r"(?:(?<=127\.0\.0\.1:)|(?<=--admin-port )|(?<=http\.server ))\d+")
@@ -209,8 +207,7 @@ def run_guide(name, binary, resources):
     (directory / "home").mkdir()
     (directory / "quorate").symlink_to(binary)
     path = f"{directory}:{ROOT}/scripts:{ROOT}/src/python/examples:{ROOT}/target/python/bin:{os.environ['PATH']}"
-    variables = {"PATH": path, "GUEST": f"{ROOT}/src/guest/rust"}
-    shell = Shell(directory, directory / "home", variables)
+    shell = Shell(directory, directory / "home", {"PATH": path})
     resources.callback(shell.kill)
     for step in steps:
         check(shell, step)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Requires that ARM and x86 agree, because each party chooses its own hardware. Runs on x86, with qemu.
 #
-# The fixtures of execution and programs must pass on ARM. Then two x86 replicas and one ARM replica of four must reach a
+# The fixtures of execution must pass on ARM. Then two x86 replicas and one ARM replica of four must reach a
 # stable checkpoint, which needs equal states on all three. Installs qemu and a cross compiler, which takes root.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
@@ -24,13 +24,12 @@ export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER=${qemu[*]}
 for_arm=(--quiet --locked --target "$target" --config profile.dev.opt-level=1 --config profile.dev.package.quorate.opt-level=0
     --package quorate --package quorate-protocol-tests --no-default-features)
 cargo build "${for_arm[@]}" --bin quorate --test execution
-cargo test "${for_arm[@]}" --test execution -- --include-ignored match_the_fixture
+cargo test "${for_arm[@]}" --test execution -- match_the_fixture
 
 if [[ -z ${QUORATE:-} ]]; then
     cargo build --quiet --locked --bin quorate
     QUORATE=target/debug/quorate
 fi
-[[ -e target/guests/bank-rust.wasm ]] || tests/external/guests/build.sh
 cluster=$directory/cluster
 "$QUORATE" init --dir "$cluster" --base-port "$base_port" >/dev/null
 for id in 0 1 2; do
@@ -41,12 +40,10 @@ for id in 0 1 2; do
 done
 
 as_acme() { "$QUORATE" "$@" --config "$cluster/config/client-acme.toml" --timeout 5m; }
-as_acme policy set bank/ program --code target/guests/bank-rust.wasm --parties acme \
-    "--admin-key=$cluster/keys/admin-"{acme,bolt,cora}.key >/dev/null
-called=$(as_acme call bank/ '#1 issue bolt 100' -o json | jq .seq)
+written=$(as_acme put acme/first 1 -o json | jq .seq)
 is_stable() {
-    for _ in {1..20}; do as_acme call bank/ 'issue bolt 1'; done
-    { as_acme status -o json || true; } | jq --exit-status ".members[2].verified_checkpoint >= $called"
+    for _ in {1..20}; do as_acme put acme/next 1; done
+    { as_acme status -o json || true; } | jq --exit-status ".members[2].verified_checkpoint >= $written"
 }
 await "a stable checkpoint with the vote of the ARM replica" 900 is_stable
 say "x86 and ARM have signed the same state"

@@ -101,7 +101,7 @@ func TestEveryPathToTheDataNeedsAToken(t *testing.T) {
 
 	for _, path := range []string{
 		"/v3/kv/put", "/v3beta/kv/put", "/v3/watch", "/v3/auth/authenticate/../../kv/put", "/quorate/v1/kv/put",
-		"/quorate/v1/call", "/quorate/v1/verify", "/quorate/v1/policies", "/quorate/v1/consent/wait",
+		"/quorate/v1/verify", "/quorate/v1/policies", "/quorate/v1/consent/wait",
 	} {
 		for token, want := range map[string]string{"": "user name is empty", "forged": "invalid auth token"} {
 			response := post(t, cluster, path, token, `{"key":"YQ=="}`)

@@ -24,8 +24,7 @@ const (
 	bulkBytes     = 4 << 10
 )
 
-// A background is the rest of a mixed load: large values, lists, leases, watches and calls of a program.
-// It fills the history.
+// A background is the rest of a mixed load: large values, lists, leases and watches. It fills the history.
 type background struct {
 	t *testing.T
 	// For each key, the revision of its latest acknowledged write.
@@ -35,7 +34,6 @@ type background struct {
 	watched [gateways]atomic.Int64
 	// The longest time that awaitWatches has waited.
 	longestLag time.Duration
-	bank       *bank
 	stop       func()
 	running    sync.WaitGroup
 }
@@ -44,9 +42,9 @@ var allBulk = &pb.RangeRequest{Key: []byte("bulk/"), RangeEnd: []byte("bulk0")}
 
 func bulkKey(key int) []byte { return binary.BigEndian.AppendUint16([]byte("bulk/"), uint16(key)) }
 
-func startBackground(t *testing.T, cluster *servers.Cluster, bank *bank) *background {
+func startBackground(t *testing.T, cluster *servers.Cluster) *background {
 	ctx, stop := context.WithCancel(t.Context())
-	b := &background{t: t, bank: bank, stop: stop}
+	b := &background{t: t, stop: stop}
 	t.Cleanup(b.running.Wait)
 	repeat := func(pause, timeout time.Duration, gateway int, call func(context.Context, *grpc.ClientConn)) {
 		connection := connect(t, cluster.Address(servers.Gateway(gateway)))
@@ -66,9 +64,6 @@ func startBackground(t *testing.T, cluster *servers.Cluster, bank *bank) *backgr
 	for gateway := range gateways {
 		repeat(5*time.Second, servers.Patience, gateway, func(ctx context.Context, connection *grpc.ClientConn) { b.list(ctx, pb.NewKVClient(connection)) })
 		repeat(time.Second, requestTimeout, gateway, holdLease)
-		repeat(100*time.Millisecond, requestTimeout, gateway, func(ctx context.Context, _ *grpc.ClientConn) {
-			bank.transfer(ctx, cluster.Address(servers.Gateway(gateway)))
-		})
 		versions := map[string]int64{}
 		repeat(100*time.Millisecond, 10*time.Minute, gateway, func(ctx context.Context, connection *grpc.ClientConn) {
 			b.watch(ctx, connection, &b.watched[gateway], versions)
@@ -162,7 +157,6 @@ func (b *background) finish(cluster *servers.Cluster) {
 	for gateway := range gateways {
 		kv := pb.NewKVClient(connect(b.t, cluster.Address(servers.Gateway(gateway))))
 		servers.Await(b.t, "the last list succeeds", func() bool { return b.list(b.t.Context(), kv) })
-		b.bank.audit(kv)
 	}
 	b.t.Logf("%d writes of %d bytes were acknowledged", b.acknowledged.Load(), bulkBytes)
 	b.t.Logf("the watches were at most %v behind", b.longestLag.Round(time.Millisecond))

@@ -15,10 +15,7 @@ import (
 	"quorate/tests/servers"
 )
 
-var (
-	endurance  = flag.Duration("endurance", 0, "duration of TestEndurance")
-	bankModule = flag.String("bank", "", "for TestEndurance: the bank that tests/external/guests/build.sh builds")
-)
+var endurance = flag.Duration("endurance", 0, "duration of TestEndurance")
 
 const (
 	// Porcupine's memory grows with the square of a history. So each round has its own keys, and is checked alone.
@@ -55,7 +52,6 @@ func TestEndurance(t *testing.T) {
 	}
 	cluster := servers.StartCluster(t, servers.Options{
 		Gateways: gateways, Party: "acme", Distance: distance,
-		GatewayArguments: func(*servers.Cluster) []string { return []string{"--programs"} },
 		Settings: map[string]string{
 			"history_bytes": "64MiB", "replay_bytes": "16MiB", "ledger_bytes": "64MiB", "scrub_interval": "5s",
 			// The same replica is wiped again and again, and any other spacing would double each time (EP-6).
@@ -63,7 +59,7 @@ func TestEndurance(t *testing.T) {
 		},
 	})
 	verifyLedger := cluster.FollowLedger()
-	rest := startBackground(t, cluster, openBank(t, cluster, *bankModule))
+	rest := startBackground(t, cluster)
 	faults := slices.Concat(replicaFaults, otherFaults)
 	usage := map[string][]int{}
 	var history []porcupine.Operation
@@ -148,7 +144,7 @@ func (n nemesis) endureLiar(behaviour string, rest *background) {
 	n.awaitProgress()
 }
 
-// A censor attacks only client 0. Our gateways have other clients, because the bank needs a party.
+// A censor attacks only client 0. Our gateways have other clients, which belong to a party.
 func writeAsVictim(ctx context.Context, kv pb.KVClient) {
 	for ctx.Err() == nil {
 		kv.Put(ctx, &pb.PutRequest{Key: []byte("victim")})

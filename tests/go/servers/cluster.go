@@ -52,7 +52,7 @@ func (n Node) String() string {
 type Options struct {
 	// Each gateway has a client of its own, with all rights.
 	Gateways int
-	// The party that owns those clients, if any. Only a party can call a program.
+	// The party that owns those clients, if any.
 	Party string
 	// Further arguments of each gateway. It is called when the addresses are known, and before any gateway starts.
 	GatewayArguments func(*Cluster) []string
