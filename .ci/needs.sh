@@ -16,7 +16,6 @@ system_tools() {
     command -v ssh-agent >/dev/null || from_debian openssh-client
     command -v curl >/dev/null || from_debian curl
     command -v jq >/dev/null || from_debian jq
-    command -v pytest >/dev/null || from_debian python3-pytest
     python3 -c 'import ensurepip' 2>/dev/null || from_debian python3-venv
 }
 
@@ -52,7 +51,7 @@ debug_build() { cargo test --no-run; }
 UNOPTIMIZED=(
     quorate clap_builder clap_complete clap_mangen indicatif
     quorate-admin quorate-console quorate-diagram
-    quorate-protocol-tests similar snapbox wast
+    quorate-protocol-tests similar snapbox
 )
 
 # With the same packages in each call, they share one build.

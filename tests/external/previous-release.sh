@@ -1,7 +1,5 @@
 #!/usr/bin/env bash
-# Builds a release of tests/releases.txt from the history, unless that is done. Prints the path of its binary.
-#
-# Usage: previous-release.sh [VERSION]    (by default, the last one in that list)
+# Builds the last release of tests/releases.txt from the history, unless that is done. Prints the path of its binary.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 fail() { echo "$*" >&2; exit 1; }
@@ -13,10 +11,6 @@ read -r version commit < <(grep '^[0-9]' tests/releases.txt | tail -n 1)
 headings=$(grep -m 2 '^## ' CHANGELOG.md)
 [[ $headings == *"[$version]"* ]] ||
     fail "tests/releases.txt ends with $version, but CHANGELOG.md has a later release; add its version and commit to that list"
-
-if (($#)); then
-    read -r version commit < <(grep "^$1 " tests/releases.txt) || fail "tests/releases.txt lacks release $1; choose one that it lists"
-fi
 
 directory=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases/$commit")
 binary=$directory/target/debug/quorate
