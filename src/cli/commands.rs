@@ -32,9 +32,6 @@ enum StoreCommand {
     Policy(cluster::policy::Command),
     #[command(subcommand)]
     Consent(kv::consent::Command),
-    Call(kv::call::Call),
-    #[command(subcommand)]
-    Program(tools::program::Command),
     #[cfg(feature = "console")]
     Console(serve::console::Serve),
     #[cfg(feature = "gateway")]
@@ -246,8 +243,6 @@ pub fn run_store() -> ExitCode {
         StoreCommand::Elect(command) => command.run(&globals),
         StoreCommand::Policy(command) => command.run(&globals),
         StoreCommand::Consent(command) => command.run(&globals),
-        StoreCommand::Call(command) => command.run(&globals),
-        StoreCommand::Program(command) => command.run(&globals),
         #[cfg(feature = "console")]
         StoreCommand::Console(command) => command.run(&globals),
         #[cfg(feature = "gateway")]

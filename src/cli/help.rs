@@ -13,7 +13,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Use the store",
         &["put", "get", "del", "txn", "watch", "lease", "lock", "elect", "compact", "import"],
     ),
-    ("Share records", &["policy", "consent", "history", "call", "program"]),
+    ("Share records", &["policy", "consent", "history"]),
     ("Run and monitor", &["status", "node", "gateway", "user", "console"]),
     ("Found and change a cluster", &["party", "member", "client", "config", "proposal"]),
     ("Back up and audit", &["snapshot", "ledger", "receipt", "evidence"]),
@@ -33,6 +33,9 @@ struct MissingCommand {
     advice: &'static str,
 }
 
+const NO_PROGRAMS: &str = "only release 0.7 has WebAssembly programs; to enforce your own rules, see \
+    docs/examples/balances.md";
+
 const MISSING_COMMANDS: &[MissingCommand] = &[
     MissingCommand {
         name: "admin",
@@ -46,6 +49,8 @@ const MISSING_COMMANDS: &[MissingCommand] = &[
   quorate party rotate FILE
   quorate party approvals N",
     },
+    MissingCommand { name: "call", replacement: "consent", advice: NO_PROGRAMS },
+    MissingCommand { name: "program", replacement: "consent", advice: NO_PROGRAMS },
     MissingCommand {
         name: "consent propose",
         replacement: "consent",

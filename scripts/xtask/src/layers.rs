@@ -17,7 +17,7 @@ const FORBIDDEN: [(&str, &[&str]); 5] = [
 
 /// What applications compile, and what these crates must not depend on with their default features.
 const CLIENTS: [&str; 2] = ["quorate-client", "quorate-python"];
-const EXECUTION: [&str; 3] = ["quorate-execution", "wasmi", "wasmparser"];
+const EXECUTION: &str = "quorate-execution";
 
 const PROTOCOL: &str = "src/protocol";
 const TESTING: &str = "src/testing";
@@ -40,7 +40,7 @@ pub fn check() -> Result {
     }
     for client in CLIENTS {
         let selection = format!("--package {client}");
-        forbid(client, &selection, |dependency| EXECUTION.contains(&dependency.name.as_str()))?;
+        forbid(client, &selection, |dependency| dependency.name == EXECUTION)?;
     }
     forbid_io_in(Path::new(GATEWAY_STATE_MACHINE))?;
     forbid("the production build", PRODUCTION, |dependency| dependency.is_in(TESTING))?;

@@ -34,7 +34,7 @@ pub struct Torture {
     seed: Option<u64>,
 }
 
-/// Fuzz decoders, frames, configuration files, the log, ledgers, replicas, programs and the gateway
+/// Fuzz decoders, frames, configuration files, the log, ledgers, replicas and the gateway
 #[derive(Args)]
 pub struct Fuzz {
     /// Duration per target
@@ -44,7 +44,7 @@ pub struct Fuzz {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "decode,frames,config,log,ledger,live,program,http2,hpack,json"
+        default_value = "decode,frames,config,log,ledger,live,http2,hpack,json"
     )]
     targets: Vec<String>,
 }

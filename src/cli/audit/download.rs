@@ -71,7 +71,7 @@ impl From<LedgerError> for Failure {
             )),
             LedgerError::Stalled | LedgerError::StateDeleted => Failure::no_quorum(error),
             LedgerError::Directory(error) => error.into(),
-            LedgerError::Invalid(quorate_ledger::ReplayError::Version(..)) => Failure::local(error),
+            LedgerError::Invalid(ref cause) if cause.needs_other_release() => Failure::local(error),
             LedgerError::Invalid(_) => Failure::not_verified(error),
             LedgerError::Base(_) | LedgerError::Write { .. } => Failure::local(error),
             _ => quorate_core::unknown_variant(),

@@ -2,14 +2,14 @@
 
 use super::offline::{OfflineArgs, unverified};
 use crate::globals::Globals;
-use crate::kv::args::{Hex, bytes, parse_hex, text_or_hex};
+use crate::kv::args::{Hex, parse_hex, text_or_hex};
 use crate::{Failure, files};
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgAction, Args, Subcommand};
 use quorate_client::Name;
 use quorate_client::verify::{Question, ReceiptVerifier};
 use quorate_core::crypto::ClusterId;
-use quorate_core::types::{Digest, Span};
+use quorate_core::types::Span;
 use quorate_core::wire::Blob;
 use quorate_receipt::{QuestionKind, QuestionOptions};
 use std::ffi::OsString;
@@ -24,7 +24,6 @@ Say what you want to know with --question, for example:
 
   --question state   --key K --value V [--consent-of A,B] [--max-age 1h]   what the key holds
   --question change  --key K --value V [--consent-of A,B] [--revision N]   what it was once set to
-  --question call    --prefix P [--code-hash H] [--by-party A] [--input I] [--reply R]
 
 --expect-read is now --question state, --expect-absent is --absent, and --expect-refusal is
 --question refusal.
@@ -64,8 +63,6 @@ impl Command {
       --question state --key contracts/fee --value 120 --consent-of acme,bolt --max-age 1h
   quorate receipt verify invoice-7.receipt --config client.toml \\
       --question change --key invoice/7 --value paid --by-party acme
-  quorate receipt verify transfer.receipt --config client.toml \\
-      --question call --prefix bank/ --code-hash $CODE --by-party bolt --input 'transfer cora 70'
 
 Exits with 4 if the receipt is not genuine, or does not prove what you ask.")]
 pub struct Verify {
@@ -105,7 +102,7 @@ struct QuestionArgs {
     /// Require that at least these parties consented (state, change)
     #[arg(long, value_name = "PARTIES", value_delimiter = ',', action = ArgAction::Set)]
     consent_of: Option<Vec<Name>>,
-    /// Require that this party made the change or the call, or sent the refused operation
+    /// Require that this party made the change, or sent the refused operation
     #[arg(long, value_name = "PARTY")]
     by_party: Option<Name>,
     /// Require that the receipt is at most this old, e.g. 10m (state, history)
@@ -114,18 +111,6 @@ struct QuestionArgs {
     /// Require that the change has this revision (change)
     #[arg(long)]
     revision: Option<u64>,
-    /// The prefix of the program (call, refusal)
-    #[arg(long)]
-    prefix: Option<OsString>,
-    /// Require that the call ran the module with this SHA-256
-    #[arg(long, value_name = "SHA256")]
-    code_hash: Option<Digest>,
-    /// Require that the call had exactly this input
-    #[arg(long)]
-    input: Option<OsString>,
-    /// Require that the call got exactly this reply, or this reason for its refusal
-    #[arg(long)]
-    reply: Option<OsString>,
 }
 
 fn question_parser() -> impl TypedValueParser<Value = QuestionKind> {
@@ -140,7 +125,6 @@ impl QuestionArgs {
             Some(path) => Some(files::read(path)?),
             None => self.value.clone().map(OsString::into_vec),
         };
-        let blob = |argument: &Option<OsString>| argument.as_ref().map(bytes).map(Blob::from);
         let options = QuestionOptions {
             key: text_or_hex(&self.key, &self.key_hex).map(Blob::from),
             value: value.map(Blob::from),
@@ -149,10 +133,6 @@ impl QuestionArgs {
             party: self.by_party.clone(),
             revision: self.revision,
             max_age: self.max_age.map(Into::into),
-            prefix: blob(&self.prefix),
-            code: self.code_hash,
-            input: blob(&self.input),
-            reply: blob(&self.reply),
         };
         options.into_question(kind).map_err(Failure::usage)
     }

@@ -2,9 +2,7 @@
 
 use crate::Failure;
 use quorate_admin::founding::SetupError;
-use quorate_admin::governance::{
-    CodeError, GovernanceError, ModuleFileError, PublicFileError, QueryError, RefusedError,
-};
+use quorate_admin::governance::{GovernanceError, PublicFileError, QueryError};
 use quorate_config::founding::FoundingError;
 use quorate_config::{ConfigError, InitError, InstallError};
 
@@ -12,10 +10,6 @@ impl From<GovernanceError> for Failure {
     fn from(error: GovernanceError) -> Failure {
         use GovernanceError as E;
         match error {
-            E::Refused(RefusedError::Code(CodeError::Missing(_))) => Failure::usage(error),
-            E::Refused(RefusedError::Code(CodeError::Differs { .. })) => {
-                Failure::not_verified(error)
-            }
             E::Refused(_) => Failure::refused(error),
             E::Argument(_) => Failure::usage(error),
             E::Client(error) => error.into(),
@@ -33,15 +27,6 @@ impl From<GovernanceError> for Failure {
 impl From<QueryError> for Failure {
     fn from(error: QueryError) -> Failure {
         GovernanceError::from(error).into()
-    }
-}
-
-impl From<ModuleFileError> for Failure {
-    fn from(error: ModuleFileError) -> Failure {
-        match error {
-            ModuleFileError::Read(..) => Failure::local(error),
-            ModuleFileError::Invalid(..) => Failure::refused(error),
-        }
     }
 }
 

@@ -6,15 +6,14 @@ use crate::Failure;
 use crate::globals::Globals;
 use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::{Table, presets::NOTHING};
+use quorate_admin::governance::policies;
 use quorate_admin::governance::policies::{ListedPolicy, own_client};
-use quorate_admin::governance::{ModuleFile, policies};
 use quorate_client::{Blob, KeyRange, Policy, Protection, Range, ReadMode};
 use quorate_core::name::Name;
-use quorate_kv::{Content, ProgramError};
+use quorate_kv::Content;
 use quorate_state::PolicyRefusal;
 use serde::Serialize;
 use std::fmt;
-use std::path::PathBuf;
 
 /// List, set or lift the policies that protect prefixes
 ///
@@ -27,7 +26,7 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate policy list")]
     List,
-    /// Propose a policy for an empty prefix, or a change to a consent policy or a program
+    /// Propose a policy for an empty prefix, or a change to a consent policy
     ///
     /// For each party in --parties, the proposal also gives the client that has the party's name
     /// the right to read and write the prefix. Policies cannot overlap, and protected keys cannot
@@ -35,34 +34,16 @@ pub enum Command {
     ///
     /// To replace a consent policy, the approvers of the proposal must include as many of the
     /// policy's parties as a change of its keys would need.
-    ///
-    /// For a program, this command checks the module and uploads it. As soon as the proposal has
-    /// enough approvals, the module is installed, replacing any previous one.
     #[command(after_help = "Examples:
   quorate policy set audit/ write-once --admin-key keys/admin.key
   quorate policy set names/ owned --parties acme,bolt --admin-key keys/admin.key
   quorate policy set contracts/ consent --parties acme,bolt,cora --needed 2 \\
-      --admin-key keys/admin.key
-  quorate policy set bank/ program --code bank.wasm --parties acme,bolt --admin-key keys/admin.key")]
+      --admin-key keys/admin.key")]
     Set(Set),
-    /// Propose to stop a program, and to freeze its keys
-    ///
-    /// All calls are then refused, and the keys can only be read. To resume the program, propose
-    /// the same or a new module with 'quorate policy set'.
-    #[command(after_help = "Examples:
-  quorate policy pause bank/ --admin-key keys/admin.key")]
-    Pause {
-        /// The prefix of the program; write \xNN for an arbitrary byte
-        #[arg(value_parser = parse_escaped)]
-        prefix: Blob,
-        #[command(flatten)]
-        proposing: Proposing,
-    },
     /// Propose to lift the policy of a prefix
     ///
     /// To lift a consent policy, the approvers must include as many of the policy's parties as a
-    /// change of its keys would need. A program can be lifted only if there are no keys under its
-    /// prefix.
+    /// change of its keys would need.
     #[command(after_help = "Examples:
   quorate policy lift names/ --admin-key keys/admin.key")]
     Lift {
@@ -105,9 +86,6 @@ pub struct Set {
         required_if_eq("policy", "consent")
     )]
     parties: Vec<Name>,
-    /// The WebAssembly module of a program
-    #[arg(long, value_name = "FILE", required_if_eq("policy", "program"))]
-    code: Option<PathBuf>,
     /// How many of the parties in --parties must consent to each change [default: all, which gives
     /// each of them a veto]
     #[arg(long, value_name = "N", requires = "parties")]
@@ -128,8 +106,6 @@ enum Kind {
     Owned,
     /// Each change needs the consent of several parties; see 'quorate consent'
     Consent,
-    /// Only a WebAssembly program changes the keys; see 'quorate call'
-    Program,
 }
 
 pub fn parse_escaped(text: &str) -> Result<Blob, &'static str> {
@@ -154,19 +130,8 @@ impl Command {
             Command::Set(command) => command.run(globals),
             Command::DeleteKeys(command) => command.run(globals),
             Command::ReassignKeys(command) => command.run(globals),
-            Command::Pause { prefix, proposing } => {
-                let current = query_policies(globals)?;
-                if !has_program(&current, &prefix) {
-                    return Err(Failure::refused(ProgramError::NoProgram { prefix }));
-                }
-                let paused = Some(Policy::Program { code: None });
-                proposing.run(globals, |planner| planner.change_policy(&current, prefix, paused))
-            }
             Command::Lift { prefix, proposing } => {
                 let current = query_policies(globals)?;
-                if has_program(&current, &prefix) {
-                    require_empty(globals, &prefix, PolicyRefusal::ProgramHasKeys)?;
-                }
                 proposing.run(globals, |planner| planner.change_policy(&current, prefix, None))
             }
         }
@@ -175,13 +140,9 @@ impl Command {
 
 impl Set {
     fn run(self, globals: &Globals) -> Result<(), Failure> {
-        let Set { prefix, policy, mut parties, code, needed, no_rights, proposing } = self;
+        let Set { prefix, policy, mut parties, needed, no_rights, proposing } = self;
         parties.sort();
         parties.dedup();
-        if code.is_some() && !matches!(policy, Kind::Program) {
-            return Err(Failure::usage("--code is only for the policy 'program': omit it"));
-        }
-        let module = code.as_deref().map(ModuleFile::load).transpose()?;
         let policy = match policy {
             Kind::Consent => Policy::Consent {
                 needed: needed.unwrap_or(parties.len().try_into().unwrap_or(u16::MAX)),
@@ -194,9 +155,6 @@ impl Set {
             }
             Kind::WriteOnce => Policy::WriteOnce,
             Kind::Owned => Policy::Owned,
-            Kind::Program => {
-                Policy::Program { code: Some(module.as_ref().expect("clap requires --code").code) }
-            }
         };
         if prefix.ends_with(b"*") {
             note!(
@@ -209,10 +167,7 @@ impl Set {
             .find(|protection| protection.prefix == prefix)
             .map(|protection| &protection.policy);
         if !old.is_some_and(|old| *old == policy || policy.may_take_over_from(old)) {
-            require_empty(globals, &prefix, PolicyRefusal::NotEmpty)?;
-        }
-        if let Some(module) = module.filter(|_| proposing.has_admin()) {
-            globals.with_client(async |client| Ok(module.upload(client).await?))?;
+            require_empty(globals, &prefix)?;
         }
         let named_before = old.map_or(&[][..], Policy::parties);
         let dropped = Vec::from_iter(named_before.iter().filter(|party| !parties.contains(party)));
@@ -238,20 +193,12 @@ impl Set {
     }
 }
 
-fn has_program(policies: &[Protection], prefix: &Blob) -> bool {
-    policies.iter().any(|set| set.prefix == *prefix && set.policy.is_program())
-}
-
 /// Saves the others a vote in vain. The cluster checks it again, so this client need not be able
 /// to.
-fn require_empty(
-    globals: &Globals,
-    prefix: &[u8],
-    otherwise: PolicyRefusal,
-) -> Result<(), Failure> {
+fn require_empty(globals: &Globals, prefix: &[u8]) -> Result<(), Failure> {
     let first = Range { limit: 1, content: Content::Keys, ..Range::of(KeyRange::prefix(prefix)) };
     match globals.run(async |store| store.range(first, ReadMode::Quorum).await) {
-        Ok(read) if !read.found.items.is_empty() => Err(Failure::refused(otherwise)),
+        Ok(read) if !read.found.items.is_empty() => Err(Failure::refused(PolicyRefusal::NotEmpty)),
         Ok(_) | Err(_) => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use crate::{Failure, files};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::{
-    AdminKey, ModuleFile, OversizedProposal, ProposalReport, PublicFile, Review, fetch_all,
+    AdminKey, OversizedProposal, ProposalReport, PublicFile, Review, fetch_all,
 };
 use quorate_config::ClusterFile;
 use quorate_message::{AdminVerdict, ProposalId, ProposalStatus, SignedProposal};
@@ -52,12 +52,8 @@ pub enum Command {
     /// Shows the proposal and asks for confirmation before signing it, unless you pass --digest. If
     /// you name a file instead of an id, the command works offline and adds your approval to the
     /// file, which you then send with 'quorate proposal submit'.
-    ///
-    /// If the proposal installs a program, review its source, build it yourself, and pass your
-    /// module with --code. The command signs only if the proposal names exactly that module.
     #[command(after_help = "Examples:
   quorate proposal approve acme/7 --admin-key keys/admin.key
-  quorate proposal approve acme/8 --code bank.wasm --admin-key keys/admin.key
   quorate proposal approve change --cluster cluster.toml --admin-key keys/admin.key")]
     Approve {
         #[command(flatten)]
@@ -66,9 +62,6 @@ pub enum Command {
         /// 'quorate proposal show' prints
         #[arg(long)]
         digest: Option<String>,
-        /// Your own build of a program that the proposal installs; may be repeated
-        #[arg(long, value_name = "FILE")]
-        code: Vec<PathBuf>,
         /// Skip some safety checks: approve the change even if it could cost the cluster its
         /// quorum, set an unsafe number of approvals, or switch to a protocol version that some
         /// replicas or this binary do not know
@@ -135,14 +128,10 @@ impl Command {
                 }
                 print_proposal(globals, &review.report, &file)
             }
-            Command::Approve { voting, digest, code, force } => {
-                let modules = code.iter().map(|path| ModuleFile::load(path));
-                let modules = modules.collect::<Result<Vec<_>, _>>()?;
-                voting.run(globals, AdminVerdict::Approve, digest.as_deref(), &modules, force)
+            Command::Approve { voting, digest, force } => {
+                voting.run(globals, AdminVerdict::Approve, digest.as_deref(), force)
             }
-            Command::Withdraw(voting) => {
-                voting.run(globals, AdminVerdict::Withdraw, None, &[], false)
-            }
+            Command::Withdraw(voting) => voting.run(globals, AdminVerdict::Withdraw, None, false),
             Command::Submit { file, force } => {
                 let cluster = globals.config()?.cluster;
                 let signed = SignedProposal::load(&file, &cluster.id())?;
@@ -194,20 +183,16 @@ impl Voting {
         globals: &Globals,
         verdict: AdminVerdict,
         digest: Option<&str>,
-        modules: &[ModuleFile],
         force: bool,
     ) -> Result<(), Failure> {
         let (file, mut review) = self.source.load(globals)?;
         let key = AdminKey::load(&self.admin_key)?;
         if verdict == AdminVerdict::Approve {
-            review = review.for_approval(&key, modules, force)?;
+            review = review.for_approval(&key, force)?;
             confirm(&review.report.text(&file), review.signed.proposal.digest(), "digest", digest)?;
         }
         let report = if self.source.id().is_some() {
             with_submitter(globals, async |submitter| {
-                for module in modules {
-                    module.upload_if_allowed(submitter.client).await?;
-                }
                 Ok(review.vote(submitter, &key, verdict, force).await?)
             })?
         } else {

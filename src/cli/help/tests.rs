@@ -78,6 +78,7 @@ fn missing_command_is_answered_with_its_replacement() {
     assert!(advice("admin list").contains("party list"));
     assert!(advice("consent propose --put a b").contains("consent request"));
     assert!(advice("-o json list acme/").contains("--prefix"));
+    assert!(advice("call bank/ input").contains("release 0.7"));
     assert_eq!(advice("receipt list"), "");
 }
 
@@ -115,7 +116,7 @@ fn each_command_has_valid_examples() {
         problems.extend(too_long.map(|line| format!("{line}: too long")));
         // A whole cluster id would make the examples hard to read.
         let digest = "0".repeat(64);
-        let help = help.replace("$ID", &digest).replace("$CODE", &digest);
+        let help = help.replace("$ID", &digest);
         for line in help.replace("\\\n", "").lines().filter(|line| line.starts_with("  quorate ")) {
             let words = shlex::split(line)
                 .expect("a line for a shell")

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
   quorate history contracts/fee --receipt fee.receipt
   quorate history contracts/fee --revision 12 --limit 1 -o json
 
-With -o json, prints one object per line, and then a summary. Needs protocol version 4.")]
+With -o json, prints one object per line, and then a summary.")]
 pub struct History {
     #[command(flatten)]
     key: Key,

@@ -1,7 +1,6 @@
 //! Commands that read and write the key-value store.
 
 pub mod args;
-pub mod call;
 mod child_processes;
 pub mod compact;
 pub mod consent;

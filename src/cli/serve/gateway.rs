@@ -52,10 +52,6 @@ pub struct Serve {
     /// client's party; see 'quorate consent'
     #[arg(long)]
     consent: bool,
-    /// Let every application on this gateway call programs on behalf of this client's party; see
-    /// 'quorate call'
-    #[arg(long)]
-    programs: bool,
     /// Memory for the mirror, a verified cache of the data that speeds up reads; 0 turns it off
     #[arg(long, value_name = "SIZE", default_value = "256MiB")]
     mirror: Size,
@@ -236,7 +232,6 @@ impl Serve {
             let options = GatewayOptions {
                 advertise: self.advertise.clone(),
                 has_consent: self.consent,
-                has_programs: self.programs,
                 mirror_bytes: self.mirror.0.try_into().unwrap_or(usize::MAX),
                 serializable_age: self.serializable_age.map(Into::into),
             };

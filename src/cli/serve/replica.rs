@@ -130,6 +130,7 @@ impl From<NodeError> for Failure {
             | NodeError::FirstKeyRemains { .. }
             | NodeError::FileLimit { .. }
             | NodeError::Version(_)
+            | NodeError::Programs
             | NodeError::Removed(_)
             | NodeError::Start(_)
             | NodeError::Base(_)

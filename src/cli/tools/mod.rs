@@ -4,6 +4,5 @@ pub mod completions;
 #[cfg(feature = "gateway")]
 pub mod import;
 pub mod manual;
-pub mod program;
 #[cfg(feature = "testing")]
 pub mod testing;

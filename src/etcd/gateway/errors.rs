@@ -2,7 +2,7 @@
 
 use crate::state_machine::retry::Retry;
 use quorate_client::Error;
-use quorate_kv::{KvRefusal, LimitError, PolicyError, ProgramError};
+use quorate_kv::{KvRefusal, LimitError, PolicyError};
 use quorate_net::refusal::Counters;
 use quorate_session::SubmitError;
 use quorate_state::Denial;
@@ -153,12 +153,12 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         KvRefusal::Quota { .. } => exceeded(no_space(), "client_bytes", refusal),
         KvRefusal::PartyQuota { .. } => exceeded(no_space(), "party_percent", refusal),
         KvRefusal::Policy(error) => of_policy(error),
-        KvRefusal::Program(error) => of_program(error),
         KvRefusal::OtherLease { .. } | KvRefusal::ReadOnly => permission_denied(),
         KvRefusal::Denied(denial) => of_denial(denial, refusal),
-        KvRefusal::Unreadable | KvRefusal::WriteAsQuery | KvRefusal::Nesting => {
-            Status::internal(refusal.to_string())
-        }
+        KvRefusal::Unreadable
+        | KvRefusal::WriteAsQuery
+        | KvRefusal::Nesting
+        | KvRefusal::Program(_) => Status::internal(refusal.to_string()),
         _ => quorate_core::unknown_variant(),
     }
 }
@@ -200,22 +200,6 @@ fn of_policy(error: &PolicyError) -> Status {
         PolicyError::Modified { .. }
         | PolicyError::Closed { .. }
         | PolicyError::Withdrawn { .. } => Code::Aborted,
-        _ => quorate_core::unknown_variant(),
-    };
-    Status::new(code, error.to_string())
-}
-
-/// A caller must tell a refusal by the program's rules from a bug of the program.
-#[deny(clippy::wildcard_enum_match_arm)]
-fn of_program(error: &ProgramError) -> Status {
-    let code = match error {
-        ProgramError::NoProgram { .. } => Code::NotFound,
-        ProgramError::NoParty | ProgramError::MayNotUpload => Code::PermissionDenied,
-        ProgramError::Refused { .. } => Code::FailedPrecondition,
-        ProgramError::Failed { .. } | ProgramError::Paused | ProgramError::OtherCode { .. } => {
-            Code::Aborted
-        }
-        ProgramError::ModuleSize { .. } => Code::InvalidArgument,
         _ => quorate_core::unknown_variant(),
     };
     Status::new(code, error.to_string())

@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | `state_machine` | state machines without I/O: the mirror, watches, locks, health, and who may call |
 //! | `tasks` | carries their questions to the cluster, and runs their timers |
-//! | `methods` | etcd's methods, and those for receipts, consent and programs |
+//! | `methods` | etcd's methods, and those for receipts and consent |
 //! | `server` | sockets, TLS, HTTP and JSON: the way from a connection to a method |
 //! | `convert` | etcd's messages as operations of the [store](quorate_kv), and back |
 //! | `errors` | etcd's errors, which its clients compare by their text |
@@ -85,8 +85,6 @@ pub struct GatewayOptions {
     pub advertise: Vec<String>,
     /// Whether applications may request and approve changes in the name of the client's party.
     pub has_consent: bool,
-    /// Whether they may call programs in its name.
-    pub has_programs: bool,
     /// Maximum memory of the copy of the data from which reads are answered; 0 for none. The
     /// default is 256 MiB.
     pub mirror_bytes: usize,
@@ -100,7 +98,6 @@ impl Default for GatewayOptions {
         GatewayOptions {
             advertise: Vec::new(),
             has_consent: false,
-            has_programs: false,
             mirror_bytes: Limits::DEFAULT.mirror_bytes,
             serializable_age: None,
         }

@@ -46,7 +46,6 @@ pub(super) struct Proposals {
     powers: PowersTable,
     warnings: Vec<String>,
     policies: Vec<[String; 2]>,
-    programs: Vec<ListedPolicy>,
     proposals: Vec<ProposalHeader>,
     too_large: Vec<OversizedProposal>,
 }
@@ -120,14 +119,12 @@ pub(super) async fn list_proposals(
     let fetched = context.proposals.get(context.store.client()).await?;
     let consequences = fetched.powers.consequences();
     let headers = fetched.proposals.iter().map(|(signed, status)| header(signed, status));
-    let programs = fetched.powers.policies().filter(|set| set.policy.is_program());
     Ok(Json(Proposals {
         threshold: fetched.admins.needed,
         admins: fetched.admins.names.to_vec(),
         powers: PowersTable::of(&consequences),
         warnings: consequences.warnings,
         policies: fetched.powers.policies().map(|policy| ListedPolicy::new(policy).text).collect(),
-        programs: programs.map(ListedPolicy::new).collect(),
         proposals: headers.collect(),
         too_large: fetched.too_large.clone(),
     }))

@@ -71,10 +71,6 @@ pub(super) struct Asked {
     party: Option<String>,
     revision: Option<u64>,
     max_age: Option<String>,
-    prefix: Option<String>,
-    code: Option<String>,
-    input: Option<String>,
-    reply: Option<String>,
 }
 
 impl Asked {
@@ -87,10 +83,6 @@ impl Asked {
             party: parse_text(self.party)?,
             revision: self.revision,
             max_age: parse_text::<Span>(self.max_age)?.map(Into::into),
-            prefix: parse_bytes(self.prefix)?,
-            code: parse_text(self.code)?,
-            input: parse_bytes(self.input)?,
-            reply: parse_bytes(self.reply)?,
         };
         options.into_question(self.question.parse().map_err(wrong_usage)?).map_err(wrong_usage)
     }
@@ -178,7 +170,9 @@ fn verify(
             ..Verification::default()
         }),
         // The file may be genuine, so this must not look like a verdict.
-        Err(VerifyError::Version(error)) => Err(ApiError::refused(error)),
+        Err(error @ (VerifyError::Version(_) | VerifyError::Programs)) => {
+            Err(ApiError::refused(error))
+        }
         Err(VerifyError::Format(ReceiptFormatError::NoHead)) => Ok(Verification::failed(
             "this is no receipt or evidence: choose a file that Quorate saved",
         )),

@@ -8,6 +8,7 @@
 use super::time_correction::TimeCorrection;
 use crate::governance::{Governance, entries, staleness};
 use crate::next_epoch::NextEpoch;
+use crate::programs::{self, UsesProgramsError};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
@@ -149,10 +150,17 @@ pub struct BatchOutcome {
     pub checkpoint: Option<Tree>,
 }
 
-/// The tree does not hold a state of this protocol version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the state has no protocol data: it is damaged, or another version wrote it")]
-pub struct RestoreStateError;
+/// Why an executor cannot begin with a state.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreStateError {
+    #[error("the state has no protocol data: it is damaged, or another version wrote it")]
+    Unreadable,
+    /// The clients of the genesis conflict with those of a base.
+    #[error(transparent)]
+    Clients(#[from] ClientConflict),
+    #[error(transparent)]
+    Programs(#[from] UsesProgramsError),
+}
 
 /// The replicated state, and the service that executes operations on it. A clone is a snapshot.
 #[derive(Clone)]
@@ -188,11 +196,12 @@ impl Executor {
         genesis: &VerifiedGenesis,
         service: Arc<dyn RawService>,
         base: Base,
-    ) -> Result<Executor, ClientConflict> {
+    ) -> Result<Executor, RestoreStateError> {
         let named = genesis.origin.as_ref().map(|origin| origin.base);
         assert_eq!(named, Some(base.digest()), "the caller has checked the base");
         let clients = genesis.clients_at_start(base.clients(), !base.policies().is_empty())?;
         let state = State::on_base(Arc::clone(&service), limits(&genesis.parameters), base);
+        programs::require_none_in(&state, &*service)?;
         Ok(Executor::first(genesis, service, state, clients))
     }
 
@@ -235,12 +244,14 @@ impl Executor {
 
     /// Creates an executor of the same cluster from the tree of a checkpoint.
     pub fn replace(&self, tree: Tree) -> Result<Executor, RestoreStateError> {
+        use RestoreStateError::Unreadable;
         let service = Arc::clone(&self.service);
-        let state = State::from_tree(Arc::clone(&service), tree).map_err(|_| RestoreStateError)?;
-        let agreed = &state.system(PROTOCOL).ok_or(RestoreStateError)?;
-        let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| RestoreStateError)?;
-        let configuration = &state.system(CONFIGURATION).ok_or(RestoreStateError)?;
-        let configuration = Configuration::from_record(configuration).ok_or(RestoreStateError)?;
+        let state = State::from_tree(Arc::clone(&service), tree).map_err(|_| Unreadable)?;
+        let agreed = &state.system(PROTOCOL).ok_or(Unreadable)?;
+        let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| Unreadable)?;
+        let configuration = &state.system(CONFIGURATION).ok_or(Unreadable)?;
+        let configuration = Configuration::from_record(configuration).ok_or(Unreadable)?;
+        programs::require_none_in(&state, &*service)?;
         let is_restored = self.is_restored;
         Ok(Executor { service, state, agreed, configuration, is_restored, lacks_base: false })
     }

@@ -10,7 +10,7 @@
 //! | `06`, `0c` | the space that clients and parties use: see `usage` |
 //! | `07` | the [`Marks`] of the history |
 //! | `09`, `0a`, `0b` | change requests: see `consent` |
-//! | `0d`, `0e` | the modules of programs: see `program` |
+//! | `0d`, `0e` | only in release 0.7: see `programs` |
 //! | `0f`, `10` | the changes that stay on record for ever: see `consent::permanent` |
 //!
 //! Numbers in keys are big-endian. Among the replaced records, each zero byte of a key is followed

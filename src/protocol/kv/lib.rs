@@ -27,10 +27,6 @@
 //! and then the length in 4 bytes. An operation that a version after 3 has added begins with
 //! [the mark of that version](quorate_state::versions).
 
-// Most modules have both types that clients need, and rules that only `store` calls. The build
-// with that module finds the code that is really unused.
-#![cfg_attr(not(feature = "execute"), allow(dead_code, unused_imports))]
-
 mod amendments;
 pub mod capacity;
 mod consent;
@@ -47,13 +43,10 @@ mod limits;
 pub mod model;
 mod operation;
 mod policy;
-#[cfg(feature = "execute")]
-mod program;
-mod program_error;
+mod programs;
 #[cfg(feature = "testing")]
 pub mod random_operations;
 mod records;
-#[cfg(feature = "execute")]
 mod store;
 mod usage;
 mod versions;
@@ -78,14 +71,8 @@ pub use operation::{
     MAX_PAGE_BYTES, MAX_RAISED_REVISION, Put, Range, Relation, Sort, Target, WatchQuery,
 };
 pub use policy::PolicyError;
-#[cfg(feature = "execute")]
-pub use program::KEPT_UPLOADS;
-#[cfg(feature = "testing")]
-pub use program::forget_compiled_programs;
-pub use program_error::ProgramError;
-pub use quorate_program::CallFailure;
+pub use programs::ProgramError;
 pub use records::StoreSummary;
-#[cfg(feature = "execute")]
 pub use store::{KeyValue, raise_revision};
 
 use quorate_state::RawSnapshot;

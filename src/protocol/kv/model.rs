@@ -2,27 +2,25 @@
 //!
 //! It shares types with the store, but no rule.
 
+mod amendments;
 mod form;
 mod key_history;
 mod policies;
-mod programs;
 mod retention;
 mod room;
 
 pub use form::refusal_of_version;
-pub use programs::MODULES;
 pub use room::Room;
 
 use self::policies::Shared;
-use self::programs::Uploads;
 use self::retention::Retention;
 use crate::{
     Action, Block, BlockOutcome, ChangeCause, Compare, Content, Delete, Event, Field, Item,
-    KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, Put, Range, Relation,
-    Target, WatchQuery,
+    KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, ProgramError, Put, Range,
+    Relation, Target, WatchQuery,
 };
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq, Span, Timestamp};
+use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span, Timestamp};
 use quorate_core::wire::{Blob, List};
 use quorate_state::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +41,6 @@ pub struct Store {
     changes: BTreeMap<u64, (u64, BTreeSet<Blob>)>,
     leases: BTreeMap<LeaseId, Lease>,
     shared: Shared,
-    uploads: Uploads,
     /// The client that has got a key by an amendment, by the key and the revision of its creation.
     reassigned: BTreeMap<(Blob, u64), ClientId>,
     /// The proposer of each request that has left permanent entries, and their bytes.
@@ -54,8 +51,7 @@ pub struct Store {
     /// The client of the next operation.
     pub caller: Caller,
     pub room: Room,
-    /// What programs are told.
-    pub cluster: Digest,
+    /// The parties, among which the room for permanent entries is shared.
     pub parties: BTreeSet<String>,
 }
 
@@ -131,14 +127,12 @@ impl Store {
             changes: BTreeMap::new(),
             leases: BTreeMap::new(),
             shared: Shared::default(),
-            uploads: Uploads::new(),
             reassigned: BTreeMap::new(),
             permanent: Vec::new(),
             protocol_version: 4,
             time: Timestamp(0),
             caller: Caller { id: ClientId(0), has_all_rights: true, may_write: true, quota: None },
             room: Room::UNLIMITED,
-            cluster: Digest::default(),
             parties: BTreeSet::new(),
         }
     }
@@ -199,11 +193,9 @@ impl Store {
                 self.execute_consent(&operation, &mut after, (time, seq))
             }
             Ok(KvOperation::History(query)) => self.history(&query),
-            Ok(KvOperation::Upload(module)) => self.upload(&module, seq),
-            Ok(KvOperation::Call { prefix, input, code }) => {
-                let outcome = self.call(&prefix, &input, code, time, &mut after);
-                outcome
-                    .and_then(|outcome| self.require_room(&before, &after.keys).map(|()| outcome))
+            Ok(KvOperation::Upload(_)) => Err(KvRefusal::Program(ProgramError::MayNotUpload)),
+            Ok(KvOperation::Call { prefix, .. }) => {
+                Err(KvRefusal::Program(ProgramError::NoProgram { prefix }))
             }
             Ok(operation) => self.run(&operation, &before, &mut after).and_then(|outcome| {
                 self.require_allowed(&after)?;

@@ -9,7 +9,7 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use quorate_core::marked::Marked;
-use quorate_core::types::{ClientId, Digest, Span, Timestamp};
+use quorate_core::types::{ClientId, Digest, Span};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_state::rights::Touched;
 use quorate_state::tree::KeyRange;
@@ -59,19 +59,11 @@ pub enum KvOperation {
     Consent(ConsentOperation),
     /// Asks for the space that each client and party uses. Needs the right to read all keys.
     Usage,
-    /// Runs the program of a prefix. Needs the rights to read and write that prefix.
-    Call {
-        /// The prefix of the program's policy.
-        prefix: Blob,
-        /// Any bytes that the program understands.
-        input: Blob,
-        /// The SHA-256 of the only module that may run it; none for any.
-        code: Option<Digest>,
-    },
-    /// Stores a WebAssembly module, so that a proposal can make it a policy.
+    /// Calls a WebAssembly program of release 0.7. It is always refused (PO-7).
+    Call { prefix: Blob, input: Blob, code: Option<Digest> },
+    /// Uploads the module of such a program. It is always refused, too.
     Upload(Blob),
-    /// Asks who has changed a key, when, and who agreed. It is ordered like a write (HI-1), and
-    /// needs protocol version 4.
+    /// Asks who has changed a key, when, and who agreed. It is ordered like a write (HI-1).
     History(HistoryQuery),
 }
 
@@ -400,15 +392,8 @@ pub enum KvOutcome {
         /// The keys of those clients of each owner that share its quota, and its permanent entries.
         parties: List<(Owner, u64)>,
     },
-    /// A program has accepted a call, and its changes were made.
-    Called {
-        /// The SHA-256 of the module that ran.
-        code: Digest,
-        /// What the program has replied.
-        output: Blob,
-        /// The agreed time, as the program saw it.
-        time: Timestamp,
-    },
+    /// Only release 0.7 has this outcome, for the call of a WebAssembly program.
+    Called,
     /// A page of the history of a key.
     History(HistoryPage),
 }
@@ -532,9 +517,11 @@ pub enum KvRefusal {
         /// The maximum, in bytes.
         limit: u64,
     },
-    /// A program has not accepted a call, or a module was not stored.
-    #[error(transparent)]
-    Program(#[from] ProgramError),
+    /// The operation is a call or an upload of a WebAssembly program.
+    #[error(
+        "only release 0.7 supports WebAssembly programs: to enforce your own rules, see docs/examples/balances.md"
+    )]
+    Program(#[doc(hidden)] ProgramError),
 }
 
 impl Range {
@@ -625,11 +612,6 @@ impl KvOperation {
         KvOperation::Txn(vec![block].into())
     }
 
-    /// Calls the program of a prefix.
-    pub fn call(prefix: &[u8], input: &[u8]) -> KvOperation {
-        KvOperation::Call { prefix: prefix.into(), input: input.into(), code: None }
-    }
-
     /// Lists the keys with a prefix; `limit` 0 for as many as fit into an answer.
     pub fn list_prefix(prefix: &[u8], limit: u32) -> KvOperation {
         let keys = KeyRange::prefix(prefix);
@@ -698,7 +680,7 @@ impl KvOperation {
         match self {
             KvOperation::Do(_) | KvOperation::Txn(_) => self.touches_of_actions(),
             KvOperation::Usage => vec![Touched::read(KeyRange::all())],
-            // The program decides what its output shows, so it may be any of its keys.
+            // Release 0.7 requires these rights before it looks for the program (PO-7).
             KvOperation::Call { prefix, .. } => {
                 let keys = KeyRange::prefix(prefix);
                 vec![Touched::written(keys.clone()), Touched::read(keys)]

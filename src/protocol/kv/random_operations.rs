@@ -2,7 +2,6 @@
 //! store.
 
 use crate::limits::LIMITED_TTL;
-use crate::model::MODULES;
 use crate::{
     Action, Block, Compare, ConsentOperation, Content, Delete, Edit, Field, Filter, HistoryQuery,
     KvOperation, LIMITED_KEY_BYTES, LeaseId, LeaseOperation, MAX_ACTIONS, MAX_BLOCKS, MAX_EDITS,
@@ -101,21 +100,14 @@ pub fn draw_history(random: &mut Random, prefix: &str, latest: u64) -> Blob {
     bytes.into()
 }
 
-/// Draws a call of a program in [`MODULES`], which may have this prefix and this code.
-pub fn draw_call(random: &mut Random, prefix: &[u8], code: Option<Digest>) -> KvOperation {
-    let command = *random.pick(b"ppppddfrt").expect("there are commands");
-    let key = Draw { random, prefix: "", latest: 0, leases: &[] }.key();
-    let input = [&[command], &key[..]].concat();
-    let length = if random.in_thousand(60) { random.below(2) as usize } else { input.len() };
-    let other = Some(Digest::of(&draw_module(random)));
-    let code = *random.pick(&[None, None, None, code, code, other]).expect("there is a choice");
-    KvOperation::Call { prefix: prefix.into(), input: input[..length].into(), code }
-}
-
-/// Draws one of [`MODULES`]. Most are among the first few, so that proposals find them uploaded.
-pub fn draw_module(random: &mut Random) -> Blob {
-    let choice = if random.in_thousand(600) { &MODULES[1..3] } else { &MODULES[..] };
-    random.pick(choice).expect("there are modules").clone()
+/// Draws a call or an upload of a WebAssembly program, which the store must refuse (PO-7).
+pub fn draw_withdrawn(random: &mut Random, prefix: &str) -> KvOperation {
+    let bytes = draw_key(random, prefix);
+    if random.in_thousand(500) {
+        return KvOperation::Upload(bytes);
+    }
+    let code = random.in_thousand(500).then(|| Digest::of(&bytes));
+    KvOperation::Call { prefix: prefix.into(), input: bytes, code }
 }
 
 /// Draws a key with a prefix, like those of the other operations.

@@ -4,14 +4,14 @@ use crate::evaluate::Evaluation;
 use crate::{
     Action, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, StoreSummary,
 };
-use crate::{amendments, consent, events, history, key_history, lease, operation, program, usage};
+use crate::{amendments, consent, events, history, key_history, lease, operation, programs, usage};
 use quorate_core::types::ClientId;
 use quorate_state::rights::Touched;
 use quorate_state::stream::{self, Position, Topic};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::ITEM;
 use quorate_state::{
-    Denial, MAX_RESTORED_REVISION, PolicyDecision, PolicyRefusal, RawContext, RawData, RawService,
+    Amendment, Denial, MAX_RESTORED_REVISION, PolicyRefusal, RawContext, RawData, RawService,
     RawSnapshot,
 };
 
@@ -67,7 +67,6 @@ impl RawService for KeyValue {
     fn restore(&self, revision: u64, data: &mut RawData<'_>) {
         history::clear(data);
         consent::clear(data, revision);
-        program::clear_uploads(data);
         raise_revision(data, revision).expect("a restore limits the revision");
     }
 
@@ -75,18 +74,17 @@ impl RawService for KeyValue {
         Some(history::latest_in(data, &KeyRange::prefix(prefix)).next().is_none())
     }
 
-    fn carry_out(
+    fn amend(
         &self,
-        decision: &PolicyDecision<'_>,
+        amendments: &[(&Amendment, ClientId)],
         context: &RawContext,
         data: &mut RawData<'_>,
     ) -> Result<(), PolicyRefusal> {
-        match decision {
-            PolicyDecision::Install(code) => program::install(*code, data)?,
-            PolicyDecision::Uninstall(code) => program::uninstall(*code, data),
-            PolicyDecision::Amend(amendments) => amendments::amend(amendments, context, data)?,
-        }
-        Ok(())
+        amendments::amend(amendments, context, data)
+    }
+
+    fn has_modules(&self, data: &RawSnapshot<'_>) -> bool {
+        programs::has_modules(data)
     }
 
     fn awaits(&self, operation: &[u8], data: &RawSnapshot<'_>) -> Option<Vec<KeyRange>> {
@@ -224,12 +222,6 @@ fn execute(
         KvOperation::Txn(blocks) => {
             evaluate_and_write(summary, context, data, |evaluation| evaluation.transaction(blocks))
         }
-        KvOperation::Call { prefix, input, code } => {
-            let (outcome, changes) =
-                program::call(prefix, input, *code, summary, context, &snapshot)?;
-            history::write(data, summary, &changes, context);
-            Ok(outcome)
-        }
         KvOperation::Lease(operation) => {
             let outcome = lease::execute(operation, summary, context, data)?;
             if let LeaseOperation::Revoke(id) = operation {
@@ -238,7 +230,6 @@ fn execute(
             Ok(outcome)
         }
         KvOperation::Consent(operation) => consent::execute(operation, summary, context, data),
-        KvOperation::Upload(module) => program::upload(module, context, data),
         KvOperation::Compact(revision) => {
             if *revision <= summary.first {
                 return Err(KvRefusal::Compacted);
@@ -258,6 +249,8 @@ fn execute(
         KvOperation::History(query) => {
             key_history::read_page(&snapshot, summary, query).map(KvOutcome::History)
         }
+        KvOperation::Call { prefix, .. } => Err(programs::refuse_call(prefix, &snapshot)),
+        KvOperation::Upload(_) => Err(programs::refuse_upload()),
     }
 }
 

@@ -66,17 +66,14 @@ pub fn each_right(granted: &Rights) -> Vec<String> {
     parts
 }
 
-/// A policy: `write-once`, `owned`, `consent of 2 of acme, bolt, cora` or `program with SHA-256 ...`.
+/// A policy: `write-once`, `owned` or `consent of 2 of acme, bolt, cora`.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub fn policy(policy: &Policy) -> String {
     match policy {
         Policy::WriteOnce => "write-once".into(),
         Policy::Owned => "owned".into(),
         Policy::Consent { needed, parties } => format!("consent of {needed} of {}", names(parties)),
-        Policy::Program { code } => match code {
-            None => "paused program".into(),
-            Some(code) => format!("program with SHA-256 {code}"),
-        },
+        Policy::Program { .. } => "a WebAssembly program, which only release 0.7 supports".into(),
         _ => quorate_core::unknown_variant(),
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! The question alone selects the rule. The receipt can only meet that rule or fail it.
 
-use crate::effects::{Ending, KeyChange, ProvedCall, ProvedChange, ProvedHistory};
-use crate::{ExpectedCall, ExpectedValue, NotProvenError, ProvedOperation, Question, sentence};
+use crate::effects::{Ending, KeyChange, ProvedChange, ProvedHistory};
+use crate::{ExpectedValue, NotProvenError, ProvedOperation, Question, sentence};
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, Span, Timestamp};
 use quorate_core::wire::Blob;
@@ -16,8 +16,6 @@ pub(crate) enum Answer<'a> {
     State(&'a ExpectedValue, Option<ProvedChange>),
     Change(&'a ExpectedValue, ProvedChange),
     History(ProvedHistory),
-    Call(ProvedCall),
-    RefusedCall(ProvedCall),
     Refusal,
     Operation,
 }
@@ -64,16 +62,6 @@ pub(crate) fn answer<'a>(
             require_recent(receipt.time, *max_age, now)?;
             Ok(Answer::History(history))
         }
-        Question::Call(expected) => {
-            let call = receipt.accepted_call().ok_or(other_kind)?;
-            require_call(&call, expected)?;
-            Ok(Answer::Call(call))
-        }
-        Question::RefusedCall(expected) => {
-            let call = receipt.refused_call().ok_or(other_kind)?;
-            require_call(&call, expected)?;
-            Ok(Answer::RefusedCall(call))
-        }
         Question::Refusal { party } => {
             require(is_refusal, other_kind)?;
             require_party(receipt.party.as_ref(), party.as_ref())?;
@@ -91,12 +79,8 @@ fn require(condition: bool, error: NotProvenError) -> Result<(), NotProvenError>
 }
 
 fn kind_of(receipt: &ProvedOperation) -> &'static str {
-    if receipt.refused_call().is_some() {
-        "a call that its program REFUSED"
-    } else if receipt.ending() == Ending::Refused {
+    if receipt.ending() == Ending::Refused {
         "an operation that was REFUSED"
-    } else if receipt.accepted_call().is_some() {
-        "a call that its program accepted"
     } else if receipt.history().is_some() {
         "the history of a key"
     } else if receipt.plain_get().is_some() {
@@ -121,8 +105,6 @@ fn kind_needed_for(question: &Question) -> &'static str {
         Question::Change { .. } => {
             "the receipt of the write or of the last approval, or one of 'quorate history KEY'"
         }
-        Question::Call(_) => "the receipt of a call that its program accepted",
-        Question::RefusedCall(_) => "the receipt of a call that its program refused",
         Question::Refusal { .. } => "the receipt of an operation that was refused",
         Question::Operation => {
             "one that was carried out; to read a refusal, ask the question 'refusal'"
@@ -214,19 +196,6 @@ fn require_party(found: Option<&Name>, expected: Option<&Name>) -> Result<(), No
         Some(found) => Err(NotProvenError::OtherParty { found: found.clone(), expected }),
         None => Err(NotProvenError::UnknownParty { expected }),
     }
-}
-
-fn require_call(call: &ProvedCall, expected: &ExpectedCall) -> Result<(), NotProvenError> {
-    let ExpectedCall { prefix, code, party, input, output } = expected;
-    let comparisons = [
-        ("prefix", *prefix == call.prefix),
-        ("code", code.is_none_or(|code| code == call.code)),
-        ("party", party.as_ref().is_none_or(|party| *party == call.party)),
-        ("input", input.as_ref().is_none_or(|input| *input == call.input)),
-        ("reply", output.as_ref().is_none_or(|output| *output == call.output)),
-    ];
-    let difference = comparisons.into_iter().find(|(_, is_equal)| !is_equal);
-    difference.map_or(Ok(()), |(field, _)| Err(NotProvenError::OtherCall { field }))
 }
 
 /// A time far in the future fails, too, because a clock that is behind would otherwise accept every

@@ -5,11 +5,11 @@
 
 use crate::file::ProvedOperation;
 use quorate_core::name::Name;
-use quorate_core::types::{Digest, Timestamp};
+use quorate_core::types::Timestamp;
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{
     Action, Block, BlockOutcome, ChangeCause, ChangeRequest, Content, Edit, HistoryPage,
-    HistoryQuery, KvOperation, KvOutcome, KvRefusal, KvResult, ProgramError, Range, RecordedChange,
+    HistoryQuery, KvOperation, KvOutcome, KvRefusal, KvResult, Range, RecordedChange,
     RequestStatus,
 };
 use quorate_message::{Command, CommandResult, ProposalStatus, Response, version};
@@ -21,6 +21,9 @@ const REFUSED: u8 = 1;
 
 /// The tag of `ServiceError::Denied`, which other services return for a [`Denial`].
 const SERVICE_DENIED: u32 = 0;
+
+/// The tags of a call and of an upload.
+const PROGRAM_TAGS: [u32; 2] = [11, 12];
 
 /// The first byte of an operation of another service, and of its queries.
 const SERVICE_OPERATION: u8 = 0;
@@ -126,21 +129,6 @@ pub(crate) struct KeyRead {
     pub(crate) value: Option<Blob>,
 }
 
-/// A call that its program has accepted or refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct ProvedCall {
-    /// The prefix of the program.
-    pub prefix: Blob,
-    /// The SHA-256 of the module that ran.
-    pub code: Digest,
-    /// The party that called.
-    pub party: Name,
-    pub input: Blob,
-    /// For a refusal, its reason.
-    pub output: Blob,
-}
-
 /// Whether this release knows how the result of an operation shows its outcome.
 ///
 /// The beginning is enough: an operation with any new part begins with its version's mark (EP-21).
@@ -156,6 +144,11 @@ pub(crate) fn is_known(operation: &[u8]) -> bool {
         || versions::split_mark(operation).is_some_and(|(since, _)| since <= version::LATEST)
 }
 
+/// Whether the operation calls or uploads a WebAssembly program of release 0.7 (PO-7).
+pub(crate) fn uses_programs(operation: &[u8]) -> bool {
+    PROGRAM_TAGS.iter().any(|tag| operation.starts_with(&tag.to_le_bytes()))
+}
+
 impl ProvedOperation {
     /// None unless the operation has read the history of a key.
     pub fn history(&self) -> Option<ProvedHistory> {
@@ -164,31 +157,6 @@ impl ProvedOperation {
         let KvOutcome::History(mut page) = self.store_outcome()? else { return None };
         page.is_cluster_restored |= self.is_cluster_restored;
         Some(ProvedHistory { query, page, time: self.time })
-    }
-
-    /// None unless the operation is a call that its program has accepted.
-    pub fn accepted_call(&self) -> Option<ProvedCall> {
-        let KvOutcome::Called { code, output, time: _ } = self.store_outcome()? else {
-            return None;
-        };
-        self.call(code, output)
-    }
-
-    /// None unless the program itself has refused a call. A caller can bring about the other refusals at
-    /// will, for example by exceeding its rate, so they say nothing about the program's rules.
-    pub fn refused_call(&self) -> Option<ProvedCall> {
-        match KvResult::from_bytes(&self.result).ok()? {
-            KvResult::Refused(KvRefusal::Program(ProgramError::Refused { code, reason })) => {
-                self.call(code, reason)
-            }
-            KvResult::Done { .. } | KvResult::Refused(_) => None,
-        }
-    }
-
-    fn call(&self, code: Digest, output: Blob) -> Option<ProvedCall> {
-        let operation = KvOperation::from_bytes(&self.operation).ok()?;
-        let KvOperation::Call { prefix, input, code: _ } = operation else { return None };
-        Some(ProvedCall { prefix, code, party: self.party.clone()?, input, output })
     }
 
     pub(crate) fn ending(&self) -> Ending {

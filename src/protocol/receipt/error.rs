@@ -17,6 +17,12 @@ pub enum VerifyError {
     /// The file has another protocol version. It may be valid, so this is no verdict.
     #[error(transparent)]
     Version(#[doc(hidden)] VersionError),
+    /// The receipt is genuine, but only release 0.7 can say what it proves. This is no verdict.
+    #[error(
+        "this is the receipt of a call or an upload of a WebAssembly program, which only release \
+         0.7 supports: verify it with that release"
+    )]
+    Programs,
     /// The file does not start like an evidence file.
     #[error("not an evidence file: save one with 'quorate evidence show ID --save FILE'")]
     NotEvidence,
@@ -126,8 +132,6 @@ pub enum NotProvenError {
     OtherParty { found: Name, expected: Name },
     #[error("the receipt shows no party as the author, so it cannot prove that it was {expected}")]
     UnknownParty { expected: Name },
-    #[error("the receipt is for a call with another {field} than the one that you asked about")]
-    OtherCall { field: &'static str },
     #[error("the receipt was made at {time}, which is more than {max_age} ago: ask for a new one")]
     TooOld { time: Timestamp, max_age: Span },
     #[error(

@@ -39,13 +39,13 @@ mod verdict;
 
 pub use describe::executed::Encoding;
 pub use describe::operations::name_of_refusal;
-pub use effects::{ProvedCall, ProvedChange, ProvedHistory};
+pub use effects::{ProvedChange, ProvedHistory};
 pub use epoch_proofs::verifier_after;
 pub use error::{NotProvenError, VerifyError};
 pub use evidence::{ProvedConflict, verify_evidence, verify_evidence_record};
 pub use file::{InvalidReceipt, ProvedOperation, Receipt, ReceiptFormatError, authenticate};
 pub use options::{QuestionError, QuestionKind, QuestionOptions};
-pub use question::{ExpectedCall, ExpectedValue, Question};
+pub use question::{ExpectedValue, Question};
 pub use report::{Describe, FieldValue, Fields, Report, or_else};
 pub use txn::{NoTxnError, ProvedTxn};
 pub use verdict::Verdict;
@@ -84,6 +84,10 @@ pub fn verify<S: Scheme>(
         && !effects::is_known(&operation.operation)
     {
         return Err(VerifyError::of_later_version(Format::Receipt, &epoch));
+    }
+
+    if effects::uses_programs(&operation.operation) {
+        return Err(VerifyError::Programs);
     }
 
     if let Some(kept) = cluster.kept_by_restore {

@@ -1,8 +1,7 @@
 //! A [`Question`] as the flat list of options that the command line, HTTP and Python have in common.
 
-use crate::{ExpectedCall, ExpectedValue, Question};
+use crate::{ExpectedValue, Question};
 use quorate_core::name::Name;
-use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
 use std::str::FromStr;
 use std::time::Duration;
@@ -13,17 +12,15 @@ pub enum QuestionKind {
     State,
     Change,
     History,
-    Call,
     Refusal,
     Operation,
 }
 
 impl QuestionKind {
-    pub const ALL: [QuestionKind; 6] = [
+    pub const ALL: [QuestionKind; 5] = [
         QuestionKind::State,
         QuestionKind::Change,
         QuestionKind::History,
-        QuestionKind::Call,
         QuestionKind::Refusal,
         QuestionKind::Operation,
     ];
@@ -33,7 +30,6 @@ impl QuestionKind {
             QuestionKind::State => "state",
             QuestionKind::Change => "change",
             QuestionKind::History => "history",
-            QuestionKind::Call => "call",
             QuestionKind::Refusal => "refusal",
             QuestionKind::Operation => "operation",
         }
@@ -44,8 +40,7 @@ impl QuestionKind {
             QuestionKind::State => "What did this key hold at a recent time, and who agreed to it?",
             QuestionKind::Change => "Was this change made at some time, even if it was undone?",
             QuestionKind::History => "What is the history of this key?",
-            QuestionKind::Call => "Did a program accept this call?",
-            QuestionKind::Refusal => "Was an operation refused, or did a program refuse this call?",
+            QuestionKind::Refusal => "Was an operation refused?",
             QuestionKind::Operation => "Is the receipt genuine, and what was carried out?",
         }
     }
@@ -70,17 +65,12 @@ pub struct QuestionOptions {
     pub party: Option<Name>,
     pub revision: Option<u64>,
     pub max_age: Option<Duration>,
-    pub prefix: Option<Blob>,
-    pub code: Option<Digest>,
-    pub input: Option<Blob>,
-    /// The output of a call. On the command line, `--output` already chooses the format.
-    pub reply: Option<Blob>,
 }
 
 /// The options do not describe one question.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum QuestionError {
-    #[error("choose a question: state, change, history, call, refusal or operation")]
+    #[error("choose a question: state, change, history, refusal or operation")]
     NoQuestion,
     #[error("the question '{}' needs {option}", kind.name())]
     Missing { kind: QuestionKind, option: &'static str },
@@ -104,10 +94,6 @@ impl QuestionOptions {
             },
             QuestionKind::History => {
                 Question::History { key: self.take_key(kind)?, max_age: self.max_age.take() }
-            }
-            QuestionKind::Call => Question::Call(self.take_call(kind)?),
-            QuestionKind::Refusal if self.describes_call() => {
-                Question::RefusedCall(self.take_call(kind)?)
             }
             QuestionKind::Refusal => Question::Refusal { party: self.party.take() },
             QuestionKind::Operation => Question::Operation,
@@ -139,35 +125,8 @@ impl QuestionOptions {
         })
     }
 
-    fn describes_call(&self) -> bool {
-        self.prefix.is_some() || self.code.is_some() || self.input.is_some() || self.reply.is_some()
-    }
-
-    fn take_call(&mut self, kind: QuestionKind) -> Result<ExpectedCall, QuestionError> {
-        let missing = QuestionError::Missing { kind, option: "the prefix of the program" };
-        Ok(ExpectedCall {
-            prefix: self.prefix.take().ok_or(missing)?,
-            code: self.code.take(),
-            party: self.party.take(),
-            input: self.input.take(),
-            output: self.reply.take(),
-        })
-    }
-
     fn first_remaining(&self) -> Option<&'static str> {
-        let QuestionOptions {
-            key,
-            value,
-            is_absent,
-            consent,
-            party,
-            revision,
-            max_age,
-            prefix,
-            code,
-            input,
-            reply,
-        } = self;
+        let QuestionOptions { key, value, is_absent, consent, party, revision, max_age } = self;
         let options = [
             ("a key", key.is_some()),
             ("a value", value.is_some()),
@@ -176,10 +135,6 @@ impl QuestionOptions {
             ("a party", party.is_some()),
             ("a revision", revision.is_some()),
             ("a maximum age", max_age.is_some()),
-            ("a prefix", prefix.is_some()),
-            ("a program's code", code.is_some()),
-            ("an input", input.is_some()),
-            ("a reply", reply.is_some()),
         ];
         options.into_iter().find(|(_, is_given)| *is_given).map(|(option, _)| option)
     }

@@ -1,7 +1,6 @@
 //! The questions that a reader can ask of a receipt.
 
 use quorate_core::name::Name;
-use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
 use std::time::Duration;
 
@@ -31,10 +30,6 @@ pub enum Question {
     },
     /// Does the receipt show all changes of this key that the cluster still had on record?
     History { key: Blob, max_age: Option<Duration> },
-    /// Did a program accept this call?
-    Call(ExpectedCall),
-    /// Did a program refuse this call by its own rules? The `output` is then its reason.
-    RefusedCall(ExpectedCall),
     /// Was an operation refused? It may be any operation, so read the verdict's details.
     Refusal {
         /// The party that sent the operation.
@@ -84,27 +79,5 @@ impl ExpectedValue {
     /// Whether the receipt must show how the key got its value.
     pub(crate) fn names_parties(&self) -> bool {
         !self.consent.is_empty() || self.party.is_some()
-    }
-}
-
-/// The call that a receipt must prove. A field that is `None` may have any value, so the caller must
-/// read it from the verdict.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct ExpectedCall {
-    /// The prefix of the program.
-    pub prefix: Blob,
-    /// The SHA-256 of the module that ran.
-    pub code: Option<Digest>,
-    /// The party that called.
-    pub party: Option<Name>,
-    pub input: Option<Blob>,
-    pub output: Option<Blob>,
-}
-
-impl ExpectedCall {
-    /// Any call of the program of this prefix. Set the other fields to require more.
-    pub fn of(prefix: impl AsRef<[u8]>) -> ExpectedCall {
-        ExpectedCall { prefix: prefix.as_ref().into(), ..ExpectedCall::default() }
     }
 }

@@ -4,7 +4,7 @@
 //! says so if the receipt shows that a change has been undone.
 
 use crate::answer::Answer;
-use crate::effects::{Ending, ProvedCall, ProvedChange, ProvedHistory};
+use crate::effects::{Ending, ProvedChange, ProvedHistory};
 use crate::{ExpectedValue, ProvedOperation};
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
@@ -20,18 +20,6 @@ pub(crate) fn sentence(receipt: &ProvedOperation, answer: &Answer<'_>) -> String
         Answer::State(expected, change) => of_state(expected, change.as_ref(), time),
         Answer::Change(expected, change) => of_change(expected, change, receipt.history()),
         Answer::History(history) => of_history(history, time),
-        Answer::Call(ProvedCall { prefix, input, output, .. }) => format!(
-            "The program at {} accepted the call {} from {sender} at {time}, and replied {}.",
-            quote(prefix),
-            quote(input),
-            quote(output)
-        ),
-        Answer::RefusedCall(ProvedCall { prefix, input, output, .. }) => format!(
-            "The program at {} REFUSED the call {} from {sender} at {time}, with the reason {}.",
-            quote(prefix),
-            quote(input),
-            quote(output)
-        ),
         Answer::Refusal => format!("The cluster REFUSED an operation of {sender} at {time}."),
         Answer::Operation => {
             let operation = match receipt.history() {

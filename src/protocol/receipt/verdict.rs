@@ -31,11 +31,7 @@ impl Verdict {
         let change = match &answer {
             Answer::State(_, change) => change.clone(),
             Answer::Change(_, change) => Some(change.clone()),
-            Answer::History(_)
-            | Answer::Call(_)
-            | Answer::RefusedCall(_)
-            | Answer::Refusal
-            | Answer::Operation => None,
+            Answer::History(_) | Answer::Refusal | Answer::Operation => None,
         };
         let party = match &change {
             Some(change) => change.party.clone(),
@@ -93,10 +89,7 @@ const MAY_BE_UNDONE: &str = "This change passes even if a later one has undone i
     the key holds now, ask the question 'state' of a new receipt.";
 
 const ANY_OPERATION: &str = "The receipt of any such operation passes, so read below which one\n\
-    this is. To check a key or a call, ask a more specific question.";
-
-const KEYS_OF_CALL: &str = "The receipt does not show which keys the program has changed. A\n\
-    ledger does.";
+    this is. To check a key, ask a more specific question.";
 
 const ATTESTED_CONSENT: &str = "The replicas that are named below attest the consent. Only a ledger\n\
     has the consenting parties' own signatures, so ask for one if you\n\
@@ -119,8 +112,6 @@ fn list_unproven(
             fields! { current_state: if max_age.is_some() { CHANGED_SINCE } else { ANY_AGE } }
         }
         Question::Change { .. } => fields! { current_state: MAY_BE_UNDONE },
-        Question::Call(_) => fields! { changed_keys: KEYS_OF_CALL },
-        Question::RefusedCall(_) => fields! {},
         Question::Refusal { .. } | Question::Operation => fields! { relevance: ANY_OPERATION },
     };
     let lines = receipt.history().map(|history| history.page.lines).unwrap_or_default();

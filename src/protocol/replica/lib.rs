@@ -130,6 +130,8 @@ pub struct Replica {
     empty_batch_limit: RateLimit,
     executor: Executor,
     work_since_tick: Work,
+    /// Whether a quorum has certified a state that only release 0.7 can use (PO-7).
+    has_fetched_programs: bool,
     states: States,
 
     // The other components.
@@ -305,7 +307,8 @@ mod invariants {
                 nested: agreement, batches, proposals, checkers, states, epochs, reads,
                     tentative, agreed_timers, sync, watchdog, mempool;
                 single: epoch, executor, out;
-                fixed: id, settings, empty_batch_limit, work_since_tick, now, due;
+                fixed: id, settings, empty_batch_limit, work_since_tick, has_fetched_programs,
+                    now, due;
             });
             inspection.is_current("the committee of the epoch", self.epoch.committee());
             proposals.check_view(self.view(), agreement.stable(), inspection);

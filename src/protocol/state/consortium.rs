@@ -1,12 +1,11 @@
-//! Which cluster this is, who its parties are, and whether it was restored. The protocol writes that,
-//! so that the service can tell a program (PG-2), or the reader of a history (HI-5).
+//! Who the parties of this cluster are, and whether it was restored. The protocol writes that, so that
+//! the service can share out its space (HI-4), and tell the reader of a history (HI-5).
 
 use crate::state::system_key;
 use crate::work::ITEM;
 use crate::{RawSnapshot, Registry};
 use quorate_core::crypto::ClusterId;
 use quorate_core::name::Name;
-use quorate_core::types::Digest;
 use quorate_core::wire::{self, List, MAX_BYTES, Wire};
 
 // They are the protocol's entries, so a restore does not carry them into the next cluster.
@@ -15,6 +14,7 @@ const PARTIES: &[u8] = b"consortium/parties";
 const RESTORED_BEFORE: &[u8] = b"consortium/restored";
 
 impl Registry<'_> {
+    /// Nothing reads this entry, but it is part of the state's digest in protocol versions 3 and 4.
     pub fn set_cluster(&mut self, cluster: ClusterId) {
         self.set_system(CLUSTER, wire::encode(&cluster.0).into());
     }
@@ -31,12 +31,8 @@ impl Registry<'_> {
     }
 }
 
-/// All are none in a state that runs without the protocol.
+/// Both are none in a state that runs without the protocol.
 impl RawSnapshot<'_> {
-    pub fn cluster(&self) -> Option<ClusterId> {
-        self.decoded::<Digest>(CLUSTER).map(ClusterId)
-    }
-
     pub fn parties(&self) -> Option<List<Name>> {
         let parties: List<Name> = self.decoded(PARTIES)?;
         self.count(ITEM.times(1 + parties.len() as u64 / 4));

@@ -129,12 +129,6 @@ impl<'a> RawSnapshot<'a> {
         self.data_entry(key).map(|entry| self.stored(&entry.value))
     }
 
-    /// Like [`RawSnapshot::get`], but only the lookup counts. Use it for a value that is read only
-    /// to fill a cache: the work must be the same whether that happens or not.
-    pub fn unread_value(&self, key: &[u8]) -> Option<&'a TreeValue> {
-        self.data_entry(key).map(|entry| &entry.value)
-    }
-
     /// The batch that last wrote a key, or restored it in a rollback.
     pub fn written_at(&self, key: &[u8]) -> Option<Seq> {
         self.data_entry(key).map(|entry| entry.changed)
@@ -248,13 +242,6 @@ impl<'a> RawSnapshot<'a> {
     pub fn count(&self, work: Work) {
         if let Some(meter) = self.meter {
             meter.count(work);
-        }
-    }
-
-    /// Lets this operation do that much work without a debt, instead of that of a plain put (WK-2).
-    pub fn set_free_work(&self, work: Work) {
-        if let Some(meter) = self.meter {
-            meter.set_free_work(work);
         }
     }
 

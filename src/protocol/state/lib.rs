@@ -39,7 +39,7 @@ pub use debts::Debt;
 pub use denial::Denial;
 pub use fingerprint::{Fingerprint, StatePart};
 pub use limits::party_bytes;
-pub use policy::{Amendment, Policy, PolicyDecision, PolicyRefusal, Protection, Reassignment};
+pub use policy::{Amendment, Policy, PolicyRefusal, Protection, Reassignment};
 pub use reader::{Reader, Replies};
 pub use registry::{ClientRefusal, Registry};
 pub use rights::{Right, Rights, Touched};
@@ -195,15 +195,22 @@ pub trait RawService: Send + Sync {
         None
     }
 
-    /// Changes the data as a proposal demands, or refuses and changes nothing. The client of the
+    /// Deletes or reassigns distinct keys as a proposal demands, or refuses and changes nothing
+    /// (PO-6). Each amendment comes with the client that counts as its writer. The client of the
     /// context has carried the last approval.
-    fn carry_out(
+    fn amend(
         &self,
-        _decision: &PolicyDecision<'_>,
+        _amendments: &[(&Amendment, ClientId)],
         _context: &RawContext,
         _data: &mut RawData<'_>,
     ) -> Result<(), PolicyRefusal> {
         Err(PolicyRefusal::Unsupported)
+    }
+
+    /// Whether the data holds a WebAssembly module, as only the key-value store of release 0.7 can
+    /// (PO-7).
+    fn has_modules(&self, _data: &RawSnapshot<'_>) -> bool {
+        false
     }
 
     /// Numbers about the service's data, with short names, for operators.

@@ -9,7 +9,7 @@ use super::namespace::{SYSTEM, key_in};
 use super::tree::{KeyRange, Tree};
 use bincode::{Decode, Encode};
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest};
+use quorate_core::types::Digest;
 use quorate_core::wire::{self, Blob, List, MAX_BYTES};
 
 /// Maximum policies of a cluster.
@@ -40,8 +40,8 @@ pub enum Policy {
         /// In ascending order.
         parties: List<Name>,
     },
-    /// Only the WebAssembly module with this SHA-256 changes the keys, when a client calls it.
-    /// Without one, the program is *paused*, and nothing changes them.
+    /// A WebAssembly program, which only release 0.7 supports. No proposal can set this policy any
+    /// more, but one that tries to can still be open.
     Program { code: Option<Digest> },
 }
 
@@ -54,15 +54,10 @@ impl Policy {
         }
     }
 
-    /// Whether it is a program, paused or not.
+    /// Whether it is a program of release 0.7.
+    #[doc(hidden)]
     pub fn is_program(&self) -> bool {
         matches!(self, Policy::Program { .. })
-    }
-
-    /// The digest of its module, if it is a program that is not paused.
-    pub fn code(&self) -> Option<Digest> {
-        let Policy::Program { code } = self else { return None };
-        *code
     }
 
     /// Whether these parties include enough of the named ones. True for a policy that names none.
@@ -76,15 +71,11 @@ impl Policy {
     /// having been written under its kind of policy.
     #[doc(hidden)]
     pub fn may_take_over_from(&self, old: &Policy) -> bool {
-        matches!(
-            (self, old),
-            (Policy::Consent { .. }, Policy::Consent { .. })
-                | (Policy::Program { .. }, Policy::Program { .. })
-        )
+        matches!((self, old), (Policy::Consent { .. }, Policy::Consent { .. }))
     }
 
     /// Whether administrators may delete or reassign its keys (PO-6). They cannot override a consent
-    /// policy, and a program relies on having written all its keys.
+    /// policy.
     #[doc(hidden)]
     pub fn allows_amendments(&self) -> bool {
         matches!(self, Policy::Owned | Policy::WriteOnce)
@@ -133,17 +124,6 @@ pub struct Reassignment {
     pub value: Blob,
 }
 
-/// What an executed proposal asks of the service.
-#[derive(Debug)]
-pub enum PolicyDecision<'a> {
-    /// A policy will name this module.
-    Install(Digest),
-    /// No policy names this module any more.
-    Uninstall(Digest),
-    /// Amendments of distinct keys, each with the client that counts as its writer.
-    Amend(Vec<(&'a Amendment, ClientId)>),
-}
-
 /// Why a policy cannot be set, or keys cannot be amended, whoever asks.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode, thiserror::Error)]
 pub enum PolicyRefusal {
@@ -167,11 +147,12 @@ pub enum PolicyRefusal {
     #[error("the cluster has {MAX_POLICIES} policies, which is the maximum: lift one first")]
     Full,
     #[error(
-        "the cluster does not have the module, because it was never uploaded or newer uploads have \
-         displaced it: 'quorate proposal approve ID --code FILE' uploads it again"
+        "only release 0.7 can make a WebAssembly program the policy of a prefix: withdraw the \
+         proposal"
     )]
     NoModule,
-    #[error("the module is no valid program: 'quorate program check' tells why")]
+    /// Only release 0.7 gives this refusal.
+    #[error("the module is no valid program")]
     InvalidModule,
     #[error("a proposal deletes or reassigns 1 to {MAX_AMENDMENTS} distinct keys: split it")]
     Amendments,
@@ -185,10 +166,8 @@ pub enum PolicyRefusal {
     OtherHolder { key: Blob, holder: Owner },
     #[error("{0} has no client that could hold a key: see 'quorate client list'")]
     NoClient(Name),
-    #[error(
-        "the program has keys, and without its policy every caller could write them: to stop it, use \
-         'quorate policy pause'"
-    )]
+    /// Only release 0.7 gives this refusal.
+    #[error("the program has keys, and without its policy every caller could write them")]
     ProgramHasKeys,
 }
 

@@ -4,9 +4,7 @@ use super::clients::{
     self, ClientKeys, ClientRecord, MAX_KEYS, Owner, client_in, id_in, put_client,
 };
 use super::data::{RawData, TreeChange};
-use super::policy::{
-    self, Amendment, MAX_AMENDMENTS, Policy, PolicyDecision, PolicyRefusal, Protection,
-};
+use super::policy::{self, Amendment, MAX_AMENDMENTS, Policy, PolicyRefusal, Protection};
 use super::rights::{MAX_RANGES, Rights};
 use super::state::{Moment, protocol_key, system_key};
 use super::tree::{KeyRange, Tree};
@@ -239,38 +237,26 @@ impl<'a> Registry<'a> {
             .service
             .is_unused(&new.prefix, &RawSnapshot::new(&self.tree))
             .ok_or(PolicyRefusal::Unsupported)?;
-        if !(is_unused || old.as_ref().is_some_and(|old| new.policy.may_take_over_from(old))) {
+        if !(is_unused || old.is_some_and(|old| new.policy.may_take_over_from(&old))) {
             return Err(PolicyRefusal::NotEmpty);
         }
-        if let Some(code) = new.policy.code() {
-            self.carry_out(&PolicyDecision::Install(code))?;
+
+        // Release 0.7 refuses a program at this point if its module is missing. An earlier check
+        // would give some proposals another result than they have there (PO-7).
+        if new.policy.is_program() {
+            return Err(PolicyRefusal::NoModule);
         }
         self.tree.to_mut().put(&key, wire::encode(new).into(), self.context.seq);
-        self.uninstall_if_unused(old.as_ref())
+        Ok(())
     }
 
     /// Lifts the policy of exactly this prefix, if it has one.
     pub fn lift_policy(&mut self, prefix: &[u8]) -> Result<(), PolicyRefusal> {
         // Different prefixes can have the same end.
-        let Some(old) = self.policy(prefix) else { return Ok(()) };
-
-        // Each caller has the right to write the whole prefix, and would keep it (PG-1).
-        if old.is_program()
-            && self.service.is_unused(prefix, &RawSnapshot::new(&self.tree)) != Some(true)
-        {
-            return Err(PolicyRefusal::ProgramHasKeys);
+        if self.policy(prefix).is_some() {
+            self.tree.to_mut().remove(&policy::entry_key(prefix)?, self.context.seq);
         }
-        self.tree.to_mut().remove(&policy::entry_key(prefix)?, self.context.seq);
-        self.uninstall_if_unused(Some(&old))
-    }
-
-    /// Several prefixes may share a module.
-    fn uninstall_if_unused(&mut self, old: Option<&Policy>) -> Result<(), PolicyRefusal> {
-        let Some(code) = old.and_then(Policy::code) else { return Ok(()) };
-        if self.policies().any(|other| other.policy.code() == Some(code)) {
-            return Ok(());
-        }
-        self.carry_out(&PolicyDecision::Uninstall(code))
+        Ok(())
     }
 
     /// Deletes or reassigns protected keys (PO-6).
@@ -287,7 +273,13 @@ impl<'a> Registry<'a> {
             };
             with_writers.push((amendment, writer));
         }
-        self.carry_out(&PolicyDecision::Amend(with_writers))
+
+        // Enough administrators have approved this work, and its size is limited. So it has no cap.
+        let RawContext { seq, client, .. } = *self.context;
+        let meter = Meter::without_cap();
+        let mut data =
+            RawData::new(self.tree.to_mut(), &mut self.changed_data, &meter, seq, client);
+        self.service.amend(&with_writers, self.context, &mut data)
     }
 
     /// The oldest client of a party that was not revoked. That is usually the one with its name.
@@ -295,15 +287,6 @@ impl<'a> Registry<'a> {
         let clients = self.owned_by(&Owner::Party(party.clone())).into_iter();
         let first = clients.filter(|client| self.client(*client).is_ok()).min();
         first.ok_or_else(|| PolicyRefusal::NoClient(party.clone()))
-    }
-
-    /// Enough administrators have approved this work, and its size is limited. So it has no cap.
-    fn carry_out(&mut self, decision: &PolicyDecision<'_>) -> Result<(), PolicyRefusal> {
-        let RawContext { seq, client, .. } = *self.context;
-        let meter = Meter::without_cap();
-        let mut data =
-            RawData::new(self.tree.to_mut(), &mut self.changed_data, &meter, seq, client);
-        self.service.carry_out(decision, self.context, &mut data)
     }
 
     fn put(&mut self, client: ClientId, record: &ClientRecord) {

@@ -119,8 +119,6 @@ pub struct Meter {
     spent: Cell<Work>,
     /// The part of `spent` that is bytes of operations, values and results.
     bytes: Cell<u64>,
-    /// The work that causes no debt.
-    free: Cell<Work>,
     /// Further work, which counts only for the batch.
     upkeep: Cell<Work>,
     /// Lets a service stop before it builds a result that would be refused.
@@ -138,7 +136,6 @@ impl Meter {
             cap,
             spent,
             bytes: Default::default(),
-            free: Cell::new(FREE_WORK),
             upkeep: Default::default(),
             max_result_bytes: DEFAULT_RESULT_BYTES,
         }
@@ -197,16 +194,12 @@ impl Meter {
         self.cap.set(Work(u64::MAX));
     }
 
-    pub(super) fn set_free_work(&self, work: Work) {
-        self.free.set(work);
-    }
-
     /// The work beyond what is free for an operation of this size (WK-2).
     ///
     /// The size offsets only bytes. Otherwise, padding would buy any other work.
     pub(super) fn excess(&self, operation_bytes: usize) -> Work {
         let free_bytes = self.bytes.get().min(FREE_BYTES_EACH * operation_bytes as u64);
-        self.spent().minus(self.free.get()).minus(Work(free_bytes))
+        self.spent().minus(FREE_WORK).minus(Work(free_bytes))
     }
 }
 

@@ -53,7 +53,7 @@ class Client:
     def history(self, key: Data, *, revision: int | None = None, limit: int | None = None, receipt: bool = False) -> History:
         """Who has changed a key, when, and who agreed: one page of at most 256 changes, back from now or from `revision`.
 
-        It takes as long as a write, so use `watch` to follow a key. It needs protocol version 4.
+        It takes as long as a write, so use `watch` to follow a key.
         """
         return self._run(_operations.history(key, revision, limit, receipt))
 

@@ -7,8 +7,7 @@ impl KeyValueClient {
     /// Reads one page of a key's history, the latest change first.
     ///
     /// The client needs only the right to read the key, but the query goes through consensus like a
-    /// write. To follow a key's changes, use a [`Watch`](crate::Watch) instead of polling. A
-    /// cluster that runs protocol version 3 refuses this query.
+    /// write. To follow a key's changes, use a [`Watch`](crate::Watch) instead of polling.
     ///
     /// ```no_run
     /// use quorate_client::{Error, HistoryQuery, KeyValueClient};

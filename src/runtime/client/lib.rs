@@ -17,7 +17,6 @@
 //! | connect | [`ClientBuilder`] |
 //! | read and write keys | [`KeyValueClient`], [`Items`] |
 //! | change several keys atomically | [`Txn`] |
-//! | call a program | [`KeyValueClient::call`] |
 //! | follow changes | [`Watch`] |
 //! | learn or prove who changed a key, when, and who agreed | [`KeyValueClient::history`], [`KeyValueClient::history_with_receipt`] |
 //! | learn of change requests for your party | [`RequestWatch`] |
@@ -41,8 +40,8 @@
 //! # Features
 //!
 //! The feature `ledger` adds `Ledger` and `ClientBuilder::service`. A ledger verifies each batch of
-//! operations by executing it again, so the feature also compiles the store and a WebAssembly
-//! interpreter. You don't need it to call programs or to work with receipts.
+//! operations by executing it again, so the feature also compiles the execution of a replica. You
+//! don't need it to work with receipts.
 //!
 //! # Stability
 //!
@@ -93,7 +92,6 @@ mod ledger;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod pacing;
-mod program;
 mod request_watch;
 mod subscriptions;
 mod survey;
@@ -115,7 +113,6 @@ pub use key_value::{
 pub use lease::{Lease, Lock};
 #[cfg(feature = "ledger")]
 pub use ledger::{Ledger, LedgerError, LedgerEvent};
-pub use program::{Called, Callee};
 pub use quorate_config::ConfigError;
 pub use quorate_core::name::Name;
 pub use quorate_core::types::{ClientId, Digest, Seq, Span, Timestamp};
@@ -123,10 +120,10 @@ pub use quorate_core::wire::{Blob, List};
 #[cfg(feature = "ledger")]
 pub use quorate_kv::events_of;
 pub use quorate_kv::{
-    Action, CallFailure, ChangeAuthor, ChangeCause, ChangeRequest, Compare, Consent, Content,
-    Delete, Edit, Event, Field, Filter, HistoryLine, HistoryPage, HistoryQuery, Item, KvOutcome,
-    KvRefusal, LeaseId, PolicyError, ProgramError, Put, Range, RecordedChange, RecordedValue,
-    Relation, RequestStatus, Sort, Target,
+    Action, ChangeAuthor, ChangeCause, ChangeRequest, Compare, Consent, Content, Delete, Edit,
+    Event, Field, Filter, HistoryLine, HistoryPage, HistoryQuery, Item, KvOutcome, KvRefusal,
+    LeaseId, PolicyError, Put, Range, RecordedChange, RecordedValue, Relation, RequestStatus, Sort,
+    Target,
 };
 #[cfg(feature = "ledger")]
 pub use quorate_ledger::ExecutedOperation;

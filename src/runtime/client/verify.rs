@@ -32,8 +32,8 @@ use std::time::SystemTime;
 pub use quorate_core::crypto::{ClusterId, ClusterIdError};
 pub use quorate_core::types::Epoch;
 pub use quorate_receipt::{
-    ExpectedCall, ExpectedValue, NoTxnError, NotProvenError, ProvedCall, ProvedChange,
-    ProvedHistory, ProvedOperation, ProvedTxn, Question, Verdict, VerifyError,
+    ExpectedValue, NoTxnError, NotProvenError, ProvedChange, ProvedHistory, ProvedOperation,
+    ProvedTxn, Question, Verdict, VerifyError,
 };
 
 /// Verifies the receipts of one cluster. It needs no key, connection or async runtime.

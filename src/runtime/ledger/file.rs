@@ -72,15 +72,11 @@ impl FileError {
     /// Whether the contents are invalid. Otherwise they could not be read or written.
     pub fn is_invalid(&self) -> bool {
         use FileProblem::{Format, Io, Locked, NoSegments, NotAFile, Replay};
-        !matches!(
-            self.problem,
-            Io(_)
-                | NotAFile
-                | NoSegments
-                | Locked
-                | Format(FormatError::Version(_))
-                | Replay(ReplayError::Version(..))
-        )
+        match &self.problem {
+            Io(_) | NotAFile | NoSegments | Locked | Format(FormatError::Version(_)) => false,
+            Replay(error) => !error.needs_other_release(),
+            _ => true,
+        }
     }
 }
 

@@ -3,7 +3,9 @@
 use quorate_core::crypto::Scheme;
 use quorate_core::panic_guard::{Panicked, catch_panic};
 use quorate_core::types::{Digest, Epoch, Seq, Timestamp, View};
-use quorate_execution::{BatchOutcome, Executor};
+use quorate_execution::{
+    BatchOutcome, Executor, RestoreStateError, UsesProgramsError, may_use_programs,
+};
 use quorate_message::batch::NULL;
 use quorate_message::{
     ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, EpochProof, LedgerRecord, Origin,
@@ -99,6 +101,16 @@ pub enum ReplayError {
         supported = Vec::from_iter(version::SUPPORTED)
     )]
     Version(Epoch, u16),
+    /// The records may be valid, but only release 0.7 can execute them (PO-7).
+    #[error(transparent)]
+    Programs(#[from] UsesProgramsError),
+}
+
+impl ReplayError {
+    /// Whether another release might accept the records, so that they must not be called invalid.
+    pub fn needs_other_release(&self) -> bool {
+        matches!(self, ReplayError::Version(..) | ReplayError::Programs(_))
+    }
 }
 
 fn require_version(epoch: &ActiveEpoch) -> Result<(), ReplayError> {
@@ -129,6 +141,8 @@ pub struct Replay<S> {
     checkpoints: BTreeMap<Seq, Digest>,
     /// The last checkpoint at which a quorum signed this state.
     certified: Seq,
+    /// The last batch that release 0.7 might have executed differently (PO-7).
+    last_program_batch: Seq,
     epoch_proofs: Vec<EpochProof>,
     is_disk: bool,
 }
@@ -148,6 +162,7 @@ impl<S: Scheme + Clone> Replay<S> {
             reached: Seq::GENESIS,
             checkpoints: BTreeMap::new(),
             certified: Seq::GENESIS,
+            last_program_batch: Seq::GENESIS,
             epoch_proofs: Vec::new(),
             is_disk: false,
         }
@@ -331,13 +346,14 @@ impl<S: Scheme + Clone> Replay<S> {
         Ok(ReplayEvent::Part)
     }
 
-    fn read_state(&self, tree: Tree) -> Option<Executor> {
+    fn read_state(&self, tree: Tree) -> Result<Executor, RestoreStateError> {
         let service = Arc::clone(&self.service);
         let genesis = self.verifier.epoch().genesis();
         if self.wanted_base().is_some_and(|origin| origin.base == tree.digest()) {
-            Executor::on_base(genesis, service, Base::from_tree(tree)?).ok()
+            let base = Base::from_tree(tree).ok_or(RestoreStateError::Unreadable)?;
+            Executor::on_base(genesis, service, base)
         } else {
-            Executor::genesis(genesis, service).replace(tree).ok()
+            Executor::genesis(genesis, service).replace(tree)
         }
     }
 
@@ -359,8 +375,11 @@ impl<S: Scheme + Clone> Replay<S> {
             }
         };
         self.checkpoints = BTreeMap::from([(seq, tree.digest())]);
-        let executor = self.read_state(tree).filter(|executor| executor.executed() == seq);
-        self.stage = Stage::Ready(Box::new(executor.ok_or(ReplayError::Unreadable(seq))?));
+        self.stage = match self.read_state(tree) {
+            Ok(executor) if executor.executed() == seq => Stage::Ready(Box::new(executor)),
+            Err(RestoreStateError::Programs(error)) => return Err(error.into()),
+            Ok(_) | Err(_) => return Err(ReplayError::Unreadable(seq)),
+        };
         self.certified = seq;
         Ok(ReplayEvent::State { after: std::mem::replace(&mut self.reached, seq), seq })
     }
@@ -389,6 +408,9 @@ impl<S: Scheme + Clone> Replay<S> {
             if self.checkpoints.len() > MAX_UNCERTIFIED {
                 self.checkpoints.pop_first();
             }
+        }
+        if batch.as_ref().is_some_and(may_use_programs) {
+            self.last_program_batch = seq;
         }
         self.reached = seq;
         let time = executor.agreed().time;
@@ -431,6 +453,9 @@ impl<S: Scheme + Clone> Replay<S> {
             .copied()
             .ok_or(ReplayError::Order { after: self.reached, found: seq })?;
         if digest != certificate.digest() {
+            if self.last_program_batch > self.certified {
+                return Err(UsesProgramsError::Execution.into());
+            }
             return Err(ReplayError::Diverged(seq));
         }
         self.checkpoints = self.checkpoints.split_off(&seq);

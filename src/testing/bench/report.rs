@@ -161,7 +161,6 @@ impl Report {
             Workload::Put => format!("put of {}", self.value_bytes),
             Workload::Get => format!("get of {}", self.value_bytes),
             Workload::Mixed => format!("put and get of {}", self.value_bytes),
-            Workload::Call => "call".to_owned(),
         };
         let pace = match self.rate {
             Some(rate) => format!("{rate} requests/s"),

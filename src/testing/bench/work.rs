@@ -1,7 +1,7 @@
 //! Generates and sends the requests: keys, values, reads and writes.
 
 use clap::ValueEnum;
-use quorate_client::{Blob, Error, KeyValueClient};
+use quorate_client::{Error, KeyValueClient};
 use quorate_core::random::Random;
 use serde::Serialize;
 
@@ -15,8 +15,6 @@ pub enum Workload {
     Get,
     /// Half reads, half writes
     Mixed,
-    /// Only calls of a program; needs --dir, --prefix and --input
-    Call,
 }
 
 /// What all clients send.
@@ -25,16 +23,12 @@ pub struct Requests {
     pub workload: Workload,
     pub value_bytes: usize,
     pub keys: u32,
-    /// The prefix and the input of each call.
-    pub prefix: Blob,
-    pub input: Blob,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Request {
     Put(Vec<u8>, Vec<u8>),
     Get(Vec<u8>),
-    Call { prefix: Blob, input: Blob },
 }
 
 /// Random generator of requests, with a seed per client.
@@ -60,10 +54,6 @@ impl Work {
             Workload::Put => true,
             Workload::Get => false,
             Workload::Mixed => self.random.any().is_multiple_of(2),
-            Workload::Call => {
-                let Requests { prefix, input, .. } = self.requests.clone();
-                return Request::Call { prefix, input };
-            }
         };
         if is_put { Request::Put(name(key), self.value()) } else { Request::Get(name(key)) }
     }
@@ -87,7 +77,6 @@ pub(crate) async fn send(client: &KeyValueClient, request: &Request) -> Result<(
     match request {
         Request::Put(key, value) => client.put(key, value).await.map(drop),
         Request::Get(key) => client.get(key).await.map(drop),
-        Request::Call { prefix, input } => client.call(prefix, input).await.map(drop),
     }
 }
 
@@ -100,13 +89,7 @@ mod tests {
     use super::*;
 
     fn requests(workload: Workload) -> Vec<Request> {
-        let requests = Requests {
-            workload,
-            value_bytes: 12,
-            keys: 100,
-            prefix: Blob::default(),
-            input: Blob::default(),
-        };
+        let requests = Requests { workload, value_bytes: 12, keys: 100 };
         let mut work = Work::new(requests).with_seed(7);
         (0..10_000).map(|_| work.next_request()).collect()
     }

@@ -302,7 +302,7 @@ fn describe_result(result: &[u8]) -> String {
             }
             KvOutcome::Nested(_)
             | KvOutcome::Requests(_)
-            | KvOutcome::Called { .. }
+            | KvOutcome::Called
             | KvOutcome::Usage { .. }
             | KvOutcome::Revision
             | KvOutcome::Size { .. }

@@ -186,7 +186,7 @@ impl Cluster {
     }
 }
 
-/// # Policies and programs
+/// # Policies
 /// These methods need [`ClusterBuilder::parties`]. Each one submits a real governance proposal,
 /// which the administrators of all parties approve.
 impl Cluster {
@@ -215,16 +215,6 @@ impl Cluster {
         }
         let parties = names.into_iter().collect();
         self.set_policy(prefix, Policy::Consent { needed, parties }).await
-    }
-
-    /// Makes the WebAssembly module in this file the program of a prefix. All parties may call it.
-    pub async fn install_program(
-        &self,
-        prefix: impl AsRef<[u8]>,
-        module: impl AsRef<Path>,
-    ) -> Result<(), ClusterError> {
-        let administrators = Administrators::connect(&self.layout, &self.parties).await?;
-        administrators.install_program(prefix.as_ref(), module.as_ref()).await
     }
 }
 

@@ -37,7 +37,7 @@ pub enum ClusterError {
     #[error("there is no party {0:?}: name it in ClusterBuilder::parties")]
     UnknownParty(String),
     /// The command needs a cluster with parties.
-    #[error("policies and programs need parties: name them with ClusterBuilder::parties")]
+    #[error("policies need parties: name them with ClusterBuilder::parties")]
     NoParties,
     /// The options contradict each other, or describe no cluster.
     #[error("{0}")]
@@ -53,7 +53,7 @@ pub enum ClusterError {
         /// The problem.
         why: String,
     },
-    /// The cluster has not accepted a policy or a program.
+    /// The cluster has not accepted a policy.
     #[error("cannot set the policy: {0}")]
     Policy(Box<dyn std::error::Error + Send + Sync>),
     /// The files cannot be written.

@@ -1,16 +1,15 @@
-//! Sets policies and installs programs, with the approval of all parties.
+//! Sets policies, with the approval of all parties.
 
 use crate::ClusterError;
 use crate::cluster::TIMEOUT;
 use quorate_admin::governance::{
-    AdminKey, GovernanceError, ModuleFile, Planner, Proposer, Submitter, policies,
+    AdminKey, GovernanceError, Planner, Proposer, Submitter, policies,
 };
 use quorate_client::internal::ClientConfig;
 use quorate_client::{Client, ClientBuilder, Policy};
 use quorate_config::Layout;
 use quorate_core::name::Name;
 use quorate_message::proposal::MAX_LIFETIME;
-use std::path::Path;
 
 /// The admin keys of all parties, and a client that submits the proposals signed with them.
 pub struct Administrators {
@@ -21,7 +20,7 @@ pub struct Administrators {
 }
 
 impl Administrators {
-    /// Connects as the last party, because only a party's client may upload a module.
+    /// Connects with the client of the last party.
     pub async fn connect(layout: &Layout, parties: &[Name]) -> Result<Self, ClusterError> {
         let path = layout.clients.last().filter(|_| !parties.is_empty());
         let config = ClientConfig::load(path.ok_or(ClusterError::NoParties)?)?;
@@ -30,13 +29,6 @@ impl Administrators {
         let proposer = Proposer { keys, name: None, lifetime: MAX_LIFETIME, force: false };
         let client = ClientBuilder::from_config(&config)?.timeout(TIMEOUT).connect().await?;
         Ok(Administrators { parties: parties.to_vec(), proposer, config, client })
-    }
-
-    /// Uploads a module, makes it the program of a prefix, and lets all parties call it.
-    pub async fn install_program(self, prefix: &[u8], module: &Path) -> Result<(), ClusterError> {
-        let module = ModuleFile::load(module).map_err(refused)?;
-        module.upload(&self.client).await.map_err(refused)?;
-        self.set_policy(prefix, Policy::Program { code: Some(module.code) }).await
     }
 
     /// Sets the policy of a prefix, and grants the right to write there to the parties that the

@@ -28,7 +28,7 @@
 //! | delay and partition | [`Network`] |
 //! | change parameters and timeouts | [`ClusterBuilder::set`] |
 //! | act as several organisations | [`ClusterBuilder::parties`], [`Cluster::party`] |
-//! | protect keys | [`Cluster::set_policy`], [`Cluster::require_consent`], [`Cluster::install_program`] |
+//! | protect keys | [`Cluster::set_policy`], [`Cluster::require_consent`] |
 //! | run a service of your own | [`ClusterBuilder::service`] |
 //! | look inside | [`Cluster::status`], [`Cluster::wait_for`], [`Cluster::deviations`] |
 //!

@@ -4,6 +4,5 @@ mod api;
 mod mirror;
 mod model;
 mod outages;
-mod programs;
 mod records;
 mod reports;

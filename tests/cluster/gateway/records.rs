@@ -342,11 +342,7 @@ pub(super) fn serve(
     acts_for_party: bool,
 ) -> (Gateway, SocketAddr) {
     runtime.block_on(async {
-        let options = GatewayOptions {
-            has_consent: acts_for_party,
-            has_programs: acts_for_party,
-            ..GatewayOptions::default()
-        };
+        let options = GatewayOptions { has_consent: acts_for_party, ..GatewayOptions::default() };
         let gateway = Gateway::new(cluster.client(0).await, cluster.layout.id, options);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");

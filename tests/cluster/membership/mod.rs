@@ -5,6 +5,8 @@ mod founding;
 mod governance;
 mod members;
 #[cfg(all(feature = "gateway", feature = "testing"))]
+mod programs;
+#[cfg(all(feature = "gateway", feature = "testing"))]
 mod releases;
 mod ssh_agent;
 #[cfg(all(feature = "gateway", feature = "testing"))]

@@ -1,20 +1,20 @@
 //! The previous release and the current one in one cluster. See "Two releases" in
 //! `docs/contributing/testing.md`.
 //!
-//! `QUORATE_PREVIOUS` is the binary of the previous release, and `QUORATE_OLDEST` is that of the
-//! oldest release whose clients must keep working. `QUORATE` replaces the current one.
+//! `QUORATE_PREVIOUS` is the binary of the previous release. `QUORATE` replaces the current one.
 
 pub mod binaries;
+mod programs;
 mod switch;
 mod users;
 
 use super::upgrade::SWITCH;
 use crate::faults::torture::Load;
-use crate::support::{POLL_INTERVAL, ReplicaProcesses, status_of, until, until_found};
+use crate::support::{POLL_INTERVAL, ReplicaProcesses, status_of, until};
 use binaries::{Directory, Release};
 use quorate_core::random::Random;
 use quorate_message::node_status::NodeStatus;
-use quorate_testkit::internal::{ProcessError, admin};
+use quorate_testkit::internal::admin;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::task::{JoinSet, block_in_place};
@@ -34,8 +34,6 @@ const TASKS: u64 = 3;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release: run `.ci/long releases`"]
 async fn two_releases_work_together() {
-    switch::require_refusal_for_oldest_replicas().await;
-
     let directory = Directory::new();
     let init = "init --parties acme,bolt,cora,dune --clients 2 --set checkpoint_interval=8 \
                 --set protocol_version=3";
@@ -122,7 +120,7 @@ impl<'a> Run<'a> {
     }
 
     async fn rest(&mut self) {
-        for release in Release::ALL {
+        for release in Release::BOTH {
             println!("the commands of {release} run");
             self.users.use_commands(release).await;
             self.users.save_snapshot(release).await;
@@ -157,15 +155,14 @@ impl<'a> Run<'a> {
         }
         self.replicas.let_each_lead().await;
         self.work().await;
-        self.begin_epoch(Release::Oldest).await;
+        self.begin_epoch(Release::Previous).await;
     }
 
-    /// Ends all connections, so that the oldest gateway must pass a handshake of the new version.
+    /// Ends all connections, so that each gateway must pass a handshake of the new version.
     /// The liar stays down, because it has signed false votes.
     async fn restart_all(&mut self) {
         println!("all replicas restart");
         self.replicas.processes.terminate_all();
-        self.replicas.require_oldest_release_stops(CORRECT[0]);
         for id in CORRECT {
             self.replicas.start(id, Release::Current);
         }
@@ -173,7 +170,7 @@ impl<'a> Run<'a> {
     }
 
     async fn finish(mut self) {
-        for release in Release::ALL {
+        for release in Release::BOTH {
             self.users.use_commands(release).await;
         }
         switch::verify_receipts(self.directory).await;
@@ -237,14 +234,6 @@ impl Replicas {
             "view {} of epoch {} follows view {} of epoch {}",
             new.view, new.epoch, old.view, old.epoch
         );
-    }
-
-    fn require_oldest_release_stops(&mut self, id: u16) {
-        self.start(id, Release::Oldest);
-        let stop = until_found("the old replica stops", || self.processes.require_alive(id).err());
-        let ProcessError::Ended { status, tail, .. } = stop else { panic!("{stop}") };
-        assert_eq!(status.code(), Some(7), "{tail}");
-        assert!(tail.contains(switch::NEW_VERSION), "{tail}");
     }
 
     /// Waits until the correct replicas have a stable checkpoint after all that is executed now.

@@ -2,6 +2,7 @@
 //! `tests/fixtures`. A version that keeps the formats of files has only those that show its own rules.
 
 mod create;
+mod programs;
 mod refused;
 
 use crate::support::{ReplicaProcesses, copy_directory, quorate, until_found};

@@ -1,11 +1,10 @@
-//! Parties, policies and programs.
+//! Parties and policies.
 
 use super::TestResult;
-use quorate_program::samples::counter;
 use quorate_testkit::{Cluster, ClusterError, Policy};
 
 #[tokio::test]
-async fn parties_are_bound_by_rights_policies_and_programs() -> TestResult {
+async fn parties_are_bound_by_rights_and_policies() -> TestResult {
     let cluster = Cluster::builder().parties(["dune", "acme", "bolt", "cora"]).start().await?;
     let acme = cluster.party("acme").await?;
     let bolt = cluster.party("bolt").await?;
@@ -17,11 +16,5 @@ async fn parties_are_bound_by_rights_policies_and_programs() -> TestResult {
     bolt.put("names/shop", "bolt").await?;
     assert!(acme.put("names/shop", "acme").await.is_err());
     assert!(cluster.set_policy("acme/", Policy::Owned).await.is_err(), "it is not empty");
-
-    let module = cluster.directory().join("counter.wasm");
-    std::fs::write(&module, counter(1))?;
-    cluster.install_program("p/", module).await?;
-    bolt.call("p/", "pa").await?;
-    assert_eq!(acme.get("p/a").await?.found.map(|item| item.value), Some("bolt".into()));
     Ok(cluster.shutdown().await?)
 }

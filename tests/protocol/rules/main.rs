@@ -33,6 +33,7 @@ mod members;
 mod moving_target;
 mod normal_case;
 mod outages;
+mod programs;
 mod reads;
 mod receipts;
 mod rejects;

@@ -28,7 +28,7 @@ fn write(solo: &Solo, number: u64, key: &str) -> Batch {
     Batch::new(Timestamp(solo.wall().0 + number), vec![BatchItem::Request(request)])
 }
 
-fn disk(solo: &Solo) -> Vec<LedgerRecord> {
+pub fn disk(solo: &Solo) -> Vec<LedgerRecord> {
     save(&solo.disk, Vec::new())
 }
 
@@ -58,12 +58,12 @@ fn as_archive(ledger: &[LedgerRecord]) -> Vec<Record> {
     ledger.iter().filter_map(record).collect()
 }
 
-fn decided(solo: &Solo, seq: u64, key: &str) -> LedgerRecord {
+pub fn decided(solo: &Solo, seq: u64, key: &str) -> LedgerRecord {
     let batch = write(solo, seq, key);
     LedgerRecord::Decided(solo.any_committed(0, seq, batch.digest()), Some(batch))
 }
 
-fn combine(inputs: &[&[LedgerRecord]], until: Until) -> Result<Restored, RestoreError> {
+pub fn combine(inputs: &[&[LedgerRecord]], until: Until) -> Result<Restored, RestoreError> {
     combine_in(&Solo::new(1), None, inputs, until)
 }
 

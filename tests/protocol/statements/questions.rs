@@ -3,8 +3,8 @@
 use crate::receipts::Store;
 use crate::support::{Cluster, ask, ask_at, client_key};
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest, Seq, Timestamp};
-use quorate_core::wire::{self, Blob, List};
+use quorate_core::types::{ClientId, Seq, Timestamp};
+use quorate_core::wire::{self, List};
 use quorate_kv::{
     Action, Block, ChangeRequest, Compare, Consent, ConsentOperation, Content, Delete, Edit,
     Filter, HistoryQuery, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, Put, Range,
@@ -371,7 +371,7 @@ fn sentence_tells_look_alike_keys_apart_and_has_one_line() {
 fn each_combination_of_options_is_refused_or_has_its_own_meaning() {
     let mut accepted = Vec::new();
     for kind in QuestionKind::ALL {
-        for options in 0..1 << 11 {
+        for options in 0..1 << 7 {
             let has = |option: u8| options & (1 << option) != 0;
             let options = QuestionOptions {
                 key: has(0).then(|| "b".into()),
@@ -381,10 +381,6 @@ fn each_combination_of_options_is_refused_or_has_its_own_meaning() {
                 party: has(4).then(|| name("acme")),
                 revision: has(5).then_some(7),
                 max_age: has(6).then_some(Duration::from_secs(1)),
-                prefix: has(7).then(|| Blob::from("p/")),
-                code: has(8).then(Digest::default),
-                input: has(9).then(|| "in".into()),
-                reply: has(10).then(|| "out".into()),
             };
             if let Ok(question) = options.into_question(kind) {
                 assert!(!accepted.contains(&question), "two sets of options mean {question:?}");
@@ -392,6 +388,6 @@ fn each_combination_of_options_is_refused_or_has_its_own_meaning() {
             }
         }
     }
-    // State and change have 16 forms each, a history 2, a call 16, a refusal 18, an operation 1.
-    assert_eq!(accepted.len(), 69);
+    // State and change have 16 forms each, a history 2, a refusal 2, an operation 1.
+    assert_eq!(accepted.len(), 37);
 }

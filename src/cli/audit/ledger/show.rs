@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Show who did what, and when
 ///
-/// Verifies the ledger, and prints one line for each changed key, like 'quorate history'. Program
-/// calls, refused operations, changes to the cluster and other operations have lines of their own.
+/// Verifies the ledger, and prints one line for each changed key, like 'quorate history'. Refused
+/// operations, changes to the cluster and other operations have lines of their own.
 /// A * marks an operation whose result has not yet been confirmed by a signed checkpoint. Requests
 /// that had no effect, such as duplicates, do not appear. Gaps are always shown, and the last entry
 /// says how far the ledger reaches.

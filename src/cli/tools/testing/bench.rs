@@ -30,7 +30,6 @@ const MAX_CLIENTS: i64 = 10_000;
   quorate bench --clients 64 --rate 2000 --duration 1m
   quorate bench --replicas 7 --byzantine 1=equivocating
   quorate bench --dir demo --clients 4 -o json
-  quorate bench --dir demo --clients 4 --workload call --prefix bank/ --input 'transfer bolt 1'
 
 Without --rate, each client sends its next request after a response (closed loop). With --rate,
 requests are due at fixed times, and latency counts from the due time. So a stall shows in the
@@ -70,12 +69,6 @@ pub struct Bench {
     /// Share of reads and writes
     #[arg(long, value_enum, default_value_t = Workload::Put)]
     workload: Workload,
-    /// The prefix of the program to call
-    #[arg(long, required_if_eq("workload", "call"), requires_all = ["dir", "input"])]
-    prefix: Option<String>,
-    /// The input of each call
-    #[arg(long, requires = "prefix")]
-    input: Option<String>,
     /// Size of a value
     #[arg(long, value_name = "SIZE", default_value = "100B",
           value_parser = within(Size(0)..=Size(1 << 20)))]
@@ -155,8 +148,6 @@ impl Bench {
             workload: self.workload,
             value_bytes: usize::try_from(self.value_bytes.0).unwrap_or(usize::MAX),
             keys: self.keys,
-            prefix: self.prefix.as_deref().unwrap_or_default().into(),
-            input: self.input.as_deref().unwrap_or_default().into(),
         }
     }
 

@@ -3,15 +3,12 @@
 use super::demo::find_replicas;
 use super::playground::{Addresses, Demo, DemoOptions, Member, Purpose};
 use crate::Failure;
-use crate::cluster::policy::parse_escaped;
 use crate::globals::on_runtime;
 use crate::output::print_json;
 use crate::serve::listening::resolve;
 use crate::serve::replica::{raise_file_limit, stdin_closed};
 use crate::signals::Stops;
 use clap::Args;
-use quorate_admin::governance::ModuleFile;
-use quorate_client::Blob;
 use quorate_core::types::MIN_REPLICAS;
 use quorate_testkit::internal::Setting;
 use serde::Serialize;
@@ -33,7 +30,6 @@ use std::sync::Arc;
   quorate dev --byzantine cora=client-liar --until-stdin-closes
   quorate dev --set data_bytes=64MiB --set view_change_timeout=3s
   quorate dev --party-gateway acme --party-gateway bolt
-  quorate dev --program bank/=bank.wasm
   quorate dev --gateway 0.0.0.0:2379 --console 0.0.0.0:7080
 
 The printed 'api' is a base URL. Send the header 'Authorization: Bearer TOKEN' to these paths below it:
@@ -56,10 +52,6 @@ pub struct Dev {
     /// Start this replica with a byzantine behaviour, e.g. cora=client-liar or 2=client-liar
     #[arg(long, value_name = "REPLICA=BEHAVIOUR", value_parser = super::parse_behaviour::<String>)]
     byzantine: Vec<(String, String)>,
-    /// Install this WebAssembly module as the program of a prefix, which all parties may call; may
-    /// be repeated
-    #[arg(long, value_name = "PREFIX=FILE", value_parser = parse_program)]
-    program: Vec<(Blob, PathBuf)>,
     /// Address of the gateway; anyone who reaches it can read and write all keys
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = resolve)]
     gateway: SocketAddr,
@@ -106,18 +98,9 @@ fn parse_party_gateway(text: &str) -> Result<(String, SocketAddr), String> {
     Ok((party.to_owned(), resolve(address)?))
 }
 
-fn parse_program(text: &str) -> Result<(Blob, PathBuf), &'static str> {
-    let (prefix, file) =
-        text.split_once('=').ok_or("expected PREFIX=FILE, e.g. bank/=bank.wasm")?;
-    Ok((parse_escaped(prefix)?, file.into()))
-}
-
 impl Dev {
     pub fn run(&self) -> Result<(), Failure> {
         let byzantine = find_replicas(&self.byzantine, self.replicas)?;
-        for (_, file) in &self.program {
-            ModuleFile::load(file)?;
-        }
         let binary = super::own_binary()?;
         let options = DemoOptions {
             purpose: Purpose::Tests { clients: self.clients },
@@ -152,9 +135,6 @@ impl Dev {
             hosts: self.allow_host.clone(),
         };
         let servers = demo.start_empty(byzantine, addresses).await?;
-        for (prefix, file) in &self.program {
-            demo.install_program(prefix, file).await?;
-        }
         let console = servers.console.url();
         let (site, token) = console.split_once("/#token=").expect("the URL has the token");
         let parties = demo.parties().map(|party| {

@@ -8,7 +8,6 @@ mod large_results;
 mod lease;
 mod locks;
 pub(crate) mod maintenance;
-mod programs;
 pub(crate) mod receipts;
 mod watch;
 

@@ -1,7 +1,7 @@
-//! Quorate's own HTTP API under `/quorate/v1/`: receipts, policies, programs and change requests.
+//! Quorate's own HTTP API under `/quorate/v1/`: receipts, policies and change requests.
 //! `docs/reference/http.md` lists it.
 
-use super::{consent, history, programs};
+use super::{consent, history};
 use crate::api::etcdserverpb as pb;
 use crate::server::json::{self, Base64};
 use crate::{Gateway, convert, errors};
@@ -59,14 +59,6 @@ struct ToVerify {
     revision: Option<u64>,
     #[serde(default, deserialize_with = "not_null")]
     max_age_ms: Option<u64>,
-    #[serde(default, deserialize_with = "not_null")]
-    prefix: Option<Base64>,
-    #[serde(default, deserialize_with = "not_null")]
-    code: Option<String>,
-    #[serde(default, deserialize_with = "not_null")]
-    input: Option<Base64>,
-    #[serde(default, deserialize_with = "not_null")]
-    reply: Option<Base64>,
 }
 
 /// A null is usually a variable that the caller forgot to set. It must not switch a check off.
@@ -98,7 +90,6 @@ async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Reply, Status
     match path.split_once('/').unwrap_or((path, "")) {
         ("kv", method) => execute(gateway, method, &body).await,
         ("consent", method) => consent::call(gateway, method, &body).await,
-        ("call", "") => programs::call(gateway, &body).await,
         ("history", "") => history::call(gateway, &body).await,
         ("verify", "") => verify(gateway, json::parse(&body)?).await.map(Reply::from),
         ("policies", "") => list_policies(gateway).await.map(Reply::from),
@@ -235,10 +226,6 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
         party: request.party.map(|party| party.parse()).transpose().map_err(invalid)?,
         revision: request.revision,
         max_age: request.max_age_ms.map(Duration::from_millis),
-        prefix: request.prefix.map(|prefix| prefix.0),
-        code: request.code.map(|code| code.parse()).transpose().map_err(invalid)?,
-        input: request.input.map(|input| input.0),
-        reply: request.reply.map(|reply| reply.0),
     };
     let kind = request.question.parse().map_err(invalid)?;
     let question = options.into_question(kind).map_err(invalid)?;
@@ -258,7 +245,9 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
         let verdict =
             verifier.verify(&request.receipt.0, &question).map_err(|error| match error {
                 // The receipt may be genuine, so this must not look like a verdict.
-                VerifyError::Version(_) => Status::unimplemented(error.to_string()),
+                VerifyError::Version(_) | VerifyError::Programs => {
+                    Status::unimplemented(error.to_string())
+                }
                 _ => invalid(error),
             })?;
         let mut report = json!(verdict.report());

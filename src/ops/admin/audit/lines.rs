@@ -92,8 +92,7 @@ impl OperationLines<'_> {
             Encoding::Store => self.of_store_keys(&cause),
             Encoding::Bytes => self.of_raw_keys(),
         };
-        let needs_own_line =
-            of_keys.is_empty() || cause == ChangeCause::Program || self.encoding == Encoding::Bytes;
+        let needs_own_line = of_keys.is_empty() || self.encoding == Encoding::Bytes;
         let own = match &self.executed.change {
             Some(record) => self.of_governance(record),
             None if needs_own_line => vec![self.of_operation()],
@@ -183,7 +182,6 @@ fn cause_of(executed: &ExecutedOperation) -> ChangeCause {
         return ChangeCause::Amendment;
     }
     match KvOperation::from_bytes(operation) {
-        Ok(KvOperation::Call { .. }) => ChangeCause::Program,
         Ok(KvOperation::Lease(_)) => ChangeCause::Revocation,
         Ok(KvOperation::Consent(_)) => match KvResult::from_bytes(result) {
             Ok(KvResult::Done { outcome: KvOutcome::Request(request, _), .. }) => {

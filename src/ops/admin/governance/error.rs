@@ -1,6 +1,6 @@
 //! Why a change was not proposed, approved or executed.
 
-use super::{AdminKeyError, CodeError, ProposalReport, QueryError};
+use super::{AdminKeyError, ProposalReport, QueryError};
 use quorate_client::{ConnectError, Error};
 use quorate_config::{ConfigError, InitError};
 use quorate_core::name::Name;
@@ -85,8 +85,6 @@ pub enum KeyLossError {
 pub enum RefusedError {
     #[error(transparent)]
     Cluster(CommandRefusal),
-    #[error(transparent)]
-    Code(#[from] CodeError),
     #[error("{}", .0.outcome())]
     NotExecuted(Box<ProposalReport>),
     #[error(

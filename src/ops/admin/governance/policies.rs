@@ -5,7 +5,6 @@ use super::rights::with_right;
 use super::{ArgumentError, GovernanceError, Planner, RefusedError};
 use quorate_core::hex::hex;
 use quorate_core::name::Name;
-use quorate_core::types::Digest;
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::{Change, ClientChange, CommandRefusal, describe};
 use quorate_state::policy::{MAX_AMENDMENTS, require_settable};
@@ -28,8 +27,6 @@ pub struct ListedPolicy {
     /// Only a consent policy has these.
     needed: Option<u16>,
     parties: Vec<Name>,
-    /// Only a program has this, unless it is paused: the SHA-256 of its module.
-    code: Option<Digest>,
     since_change: u64,
     /// The prefix and the policy, safe to print.
     #[serde(skip)]
@@ -52,7 +49,6 @@ impl ListedPolicy {
             policy: kind,
             needed,
             parties: policy.parties().to_vec(),
-            code: policy.code(),
             since_change: *since,
             text: [describe::quote(prefix), describe::policy(policy)],
         }

@@ -3,7 +3,7 @@
 
 use super::checks::admins_after;
 use super::rights::{self, RightsChange};
-use super::{Consequences, Powers, RefusedError, programs, warnings};
+use super::{Consequences, Powers, RefusedError, warnings};
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
@@ -202,12 +202,7 @@ impl ProposalReport {
     pub fn approve_command(&self) -> String {
         let id = &self.proposal.id;
         let digest = self.proposal.digest();
-        let code = self.code_options();
-        format!("quorate proposal approve {id} --digest {digest}{code} --admin-key keys/admin.key")
-    }
-
-    fn code_options(&self) -> String {
-        " --code MODULE".repeat(programs::installed_by(&self.proposal).len())
+        format!("quorate proposal approve {id} --digest {digest} --admin-key keys/admin.key")
     }
 
     /// What has become of the proposal, and what to do next.
@@ -216,9 +211,8 @@ impl ProposalReport {
         let digest = self.proposal.digest();
         match &self.status {
             None => format!(
-                "Next: sign the file with 'quorate proposal approve FILE --digest {digest}{code} \
-                 --admin-key keys/admin.key', or send its votes with 'quorate proposal submit FILE'.",
-                code = self.code_options()
+                "Next: sign the file with 'quorate proposal approve FILE --digest {digest} \
+                 --admin-key keys/admin.key', or send its votes with 'quorate proposal submit FILE'."
             ),
             Some(ProposalStatus::Open) => {
                 format!("Open. To approve it: {}", self.approve_command())

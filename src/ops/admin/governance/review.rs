@@ -1,8 +1,7 @@
 //! An administrator reads an existing proposal, and votes on it.
 
 use super::{
-    AdminKey, GovernanceError, ModuleFile, Powers, ProposalReport, RefusedError, Submitter, checks,
-    programs, queries,
+    AdminKey, GovernanceError, Powers, ProposalReport, RefusedError, Submitter, checks, queries,
 };
 use quorate_config::ClusterFile;
 use quorate_core::crypto::ClusterId;
@@ -58,13 +57,7 @@ impl Review {
     }
 
     /// Refuses a proposal that this key should not approve, and adds the warnings for its owner.
-    /// `modules` are those that the approver has built.
-    pub fn for_approval(
-        mut self,
-        key: &AdminKey,
-        modules: &[ModuleFile],
-        force: bool,
-    ) -> Result<Review, GovernanceError> {
+    pub fn for_approval(mut self, key: &AdminKey, force: bool) -> Result<Review, GovernanceError> {
         let proposal = &self.signed.proposal;
         let voter = key.name_in(&proposal.admins)?;
         let id = &proposal.id;
@@ -86,7 +79,6 @@ impl Review {
             ));
         }
         checks::offline(proposal, force)?;
-        programs::require_same(proposal, modules)?;
         Ok(self)
     }
 

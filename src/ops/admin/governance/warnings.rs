@@ -90,26 +90,18 @@ fn of_parameters(from: &Parameters, to: &Parameters) -> Vec<String> {
 
 /// The part of new rights that gives a client power. A warning with every ordinary change would
 /// teach approvers to ignore warnings. So this leaves out the rights that it had before, and those
-/// that a party's own client gets together with a consent policy that names it, or with a new program.
-/// The client cannot write those keys as it likes. A program names no parties, so a right that comes
-/// with an upgrade admits a new caller, and counts.
-#[deny(clippy::wildcard_enum_match_arm)]
+/// that a party's own client gets together with a consent policy that names it, because the client
+/// cannot write those keys as it likes.
 fn new_power(client: &Name, from: &Rights, to: &Rights, proposal: &ChangeProposal) -> Rights {
     // Whether such a client can fill the store also depends on its quota, which may be all that
     // changes.
     if to.are_unlimited() {
         return to.clone();
     }
-    let restrains_client = |policy: &Policy, is_new: bool| match policy {
-        Policy::Consent { parties, .. } => parties.contains(client),
-        Policy::Program { .. } => is_new && proposal.admins.names.contains(client),
-        Policy::WriteOnce | Policy::Owned => false,
-        _ => quorate_core::unknown_variant(),
-    };
     let is_restrained = |right: &Right| {
         proposal.changes.iter().any(|change| {
-            matches!(change, Change::SetPolicy { prefix, from, to: Some(policy), .. }
-                if right.keys == KeyRange::prefix(prefix) && restrains_client(policy, from.is_none()))
+            matches!(change, Change::SetPolicy { prefix, to: Some(policy), .. }
+                if right.keys == KeyRange::prefix(prefix) && policy.parties().contains(client))
         })
     };
     let mut gained = to.clone();
@@ -174,17 +166,6 @@ fn of_policy(prefix: &Blob, from: &Policy, to: Option<&Policy>) -> Option<String
              delete these keys alone, and the prefix cannot get a policy again while it has keys"
         ));
     };
-    if from.is_program() && *to == (Policy::Program { code: None }) {
-        return Some(format!(
-            "this PAUSES the program of {prefix}: all calls are refused, and its keys stay as they are, until \
-             the parties approve code again"
-        ));
-    }
-    if from.is_program() && to.is_program() {
-        return Some(format!(
-            "this REPLACES the program of {prefix}: the new code can change all its keys"
-        ));
-    }
     is_weaker(to, from).then(|| {
         format!(
             "this WEAKENS the policy of {prefix}: changes become possible without the {before}",

@@ -132,7 +132,7 @@ pub enum ChangeCause {
     Alone,
     /// These parties consented to a change request. The first one proposed it.
     Consent(List<Name>),
-    /// A program made it, which its author had called.
+    /// A WebAssembly program of release 0.7 made it, which its author had called.
     Program,
     /// Administrators amended the key. The author is the key's new holder, or the client that
     /// carried their deletion.

@@ -2,7 +2,6 @@
 
 use super::policies::{ACME, ACME_TOO, BOLT, Parties, name};
 use super::*;
-use quorate_core::types::Digest;
 use quorate_state::{Amendment, Owner, Policy, PolicyRefusal, Reassignment};
 
 fn deletion(key: &str, holder: &str) -> Amendment {
@@ -64,16 +63,11 @@ fn amendments_are_made_together_or_not_at_all() {
 #[test]
 fn only_keys_that_are_owned_or_write_once_can_be_amended() {
     let mut store = Parties::with(Policy::Owned);
-    let module = quorate_program::samples::counter(1);
-    store.run(ACME, &KvOperation::Upload(module[..].into())).expect("acme may upload");
-    store
-        .protect("program/", Policy::Program { code: Some(Digest::of(&module)) })
-        .expect("a module");
     let consent = Policy::Consent { needed: 1, parties: vec![name("acme")].into() };
     store.protect("consent/", consent).expect("an empty prefix");
     store.protect("/quorate/", Policy::Owned).expect("an empty prefix");
     let too_long = format!("p/{}", "a".repeat(10_000));
-    for key in ["", "a", "p", "program/a", "consent/a", "/quorate/consent/1", &too_long] {
+    for key in ["", "a", "p", "consent/a", "/quorate/consent/1", &too_long] {
         let refusal = PolicyRefusal::NotAmendable(key.into());
         assert_eq!(amend(&mut store, &[reassignment(key, "bolt", "acme")]), Err(refusal));
     }

@@ -7,7 +7,6 @@
 use super::history;
 use super::policies::{self, describe_request};
 use crate::report::{Describe, FieldValue, Fields, fields, or_else};
-use quorate_core::types::Digest;
 use quorate_core::wire::Blob;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, HistoryQuery,
@@ -55,11 +54,9 @@ fn describe_operation(operation: &KvOperation) -> Fields {
         KvOperation::Revision => fields! { type: "get revision" },
         KvOperation::Size => fields! { type: "get size" },
         KvOperation::Usage => fields! { type: "get usage" },
-        KvOperation::Call { prefix, input, code } => {
-            fields! { type: "call", prefix, input, expected_code: or_else(code, "any") }
-        }
+        KvOperation::Call { prefix, input: _, code: _ } => fields! { type: "call", prefix },
         KvOperation::Upload(module) => {
-            fields! { type: "upload module", code: Digest::of(module), bytes: module.len() as u64 }
+            fields! { type: "upload module", bytes: module.len() as u64 }
         }
         KvOperation::Consent(operation) => policies::describe_operation(operation),
         KvOperation::CheckRead(keys) => fields! { type: "check read access", range: keys },
@@ -300,10 +297,7 @@ fn describe_outcome(
                 FieldValue::from_iter(requests.iter().map(describe_request));
             fields! { type: "change requests", first_visible_to_client }
         }
-        KvOutcome::Called { code, output, time } => {
-            let KvOperation::Call { prefix: _, input: _, code: _ } = operation else { return None };
-            fields! { type: "accepted by the program", code, output, time }
-        }
+        KvOutcome::Called => return None,
         KvOutcome::History(page) => {
             let KvOperation::History(query) = operation else { return None };
             history::describe_page(query, page)
@@ -426,7 +420,7 @@ fn explain_refusal(refusal: &KvRefusal) -> (&'static str, Fields) {
             ("party's quota exceeded", fields! { limit_bytes: limit })
         }
         KvRefusal::Policy(error) => policies::describe_error(error),
-        KvRefusal::Program(error) => policies::describe_program_error(error),
+        KvRefusal::Program(_) => ("programs are not supported", fields! {}),
         KvRefusal::RevisionTooHigh { limit } => ("revision too high", fields! { limit }),
         KvRefusal::Denied(denial) => match denial {
             Denial::Unlisted => ("client not listed", fields! {}),

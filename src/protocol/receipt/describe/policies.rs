@@ -1,10 +1,7 @@
-//! Describes policies, change requests, programs, and their refusals.
+//! Describes policies, change requests, and their refusals.
 
 use crate::report::{Describe, FieldValue, Fields, fields, or_else};
-use quorate_kv::{
-    CallFailure, ChangeRequest, Consent, ConsentOperation, Edit, PolicyError, ProgramError,
-    RequestStatus,
-};
+use quorate_kv::{ChangeRequest, Consent, ConsentOperation, Edit, PolicyError, RequestStatus};
 use quorate_state::{Owner, Policy, Protection};
 
 pub(super) fn describe_operation(operation: &ConsentOperation) -> Fields {
@@ -112,29 +109,6 @@ pub(super) fn describe_error(error: &PolicyError) -> (&'static str, Fields) {
             ("request is closed", fields! { request: number }.and(describe_status(*status)))
         }
         PolicyError::Withdrawn { number } => ("party has withdrawn", fields! { request: number }),
-        _ => quorate_core::unknown_variant(),
-    }
-}
-
-#[deny(clippy::wildcard_enum_match_arm)]
-pub(super) fn describe_program_error(error: &ProgramError) -> (&'static str, Fields) {
-    match error {
-        ProgramError::NoProgram { prefix } => ("no such program", fields! { prefix }),
-        ProgramError::Paused => ("program is paused", fields! {}),
-        ProgramError::OtherCode { code } => ("program has other code", fields! { code }),
-        ProgramError::NoParty => ("client has no party", fields! {}),
-        ProgramError::Refused { code, reason } => {
-            ("refused by the program", fields! { code, message: reason })
-        }
-        ProgramError::Failed { code, failure } => {
-            let mut details = fields! { code, failure: failure.name() };
-            if let CallFailure::Panic { message } = failure {
-                details = details.and(fields! { message });
-            }
-            ("the program failed", details)
-        }
-        ProgramError::MayNotUpload => ("client may not upload", fields! {}),
-        ProgramError::ModuleSize { bytes } => ("module too large", fields! { bytes }),
         _ => quorate_core::unknown_variant(),
     }
 }

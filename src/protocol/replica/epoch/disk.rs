@@ -5,7 +5,7 @@ use super::voting_keys::StoredKeys;
 use crate::{Record, VerifiedRecord};
 use quorate_core::crypto::Scheme;
 use quorate_core::types::Seq;
-use quorate_execution::RestoreStateError;
+use quorate_execution::{RestoreStateError, UsesProgramsError};
 use quorate_message::origin::{ClientConflict, Origin};
 use quorate_message::{ActiveEpoch, EpochProof, Reject, VerifiedGenesis, Verifier};
 use quorate_state::{Base, Tree};
@@ -141,7 +141,7 @@ pub enum StartError {
     },
     /// The saved state cannot be read.
     #[error("the saved state cannot be read ({0}): {RECOVER}")]
-    State(#[from] RestoreStateError),
+    State(RestoreStateError),
     /// The cluster was restored from a snapshot and has no checkpoint yet, but this replica lacks
     /// the file with the restored state.
     #[error(
@@ -151,7 +151,10 @@ pub enum StartError {
     NoBase,
     /// The clients in the cluster file conflict with those in the restored state.
     #[error("the cluster file does not fit base.state: {0}")]
-    Base(#[from] ClientConflict),
+    Base(ClientConflict),
+    /// The disk or the restored state needs release 0.7.
+    #[error(transparent)]
+    Programs(#[from] UsesProgramsError),
     /// A saved state is for another sequence number than the one under which it was saved.
     #[error(
         "the file for the state of batch {expected} holds that of batch {found}: it is damaged; \
@@ -163,4 +166,14 @@ pub enum StartError {
         /// The number that the state names.
         found: Seq,
     },
+}
+
+impl From<RestoreStateError> for StartError {
+    fn from(error: RestoreStateError) -> StartError {
+        match error {
+            RestoreStateError::Unreadable => StartError::State(error),
+            RestoreStateError::Clients(conflict) => StartError::Base(conflict),
+            RestoreStateError::Programs(error) => StartError::Programs(error),
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::RestoreError;
 use quorate_core::types::{Digest, Seq};
-use quorate_execution::Executor;
+use quorate_execution::{Executor, UsesProgramsError};
 
 /// A digest that covers the whole history so far, and at a checkpoint also the state.
 pub(super) fn history_digest(executor: &Executor) -> Digest {
@@ -30,12 +30,25 @@ impl Run {
 
 /// What each input has proven about each number.
 #[derive(Default)]
-pub(super) struct ForkCheck(Vec<Run>);
+pub(super) struct ForkCheck {
+    runs: Vec<Run>,
+    /// Whether release 0.7 might have executed a batch of the inputs differently. Different states
+    /// are then no proof of a fork (PO-7).
+    pub(super) has_programs: bool,
+}
 
 impl ForkCheck {
     /// The digest that is proven for a number, with its input.
     pub(super) fn proven_at(&self, seq: Seq) -> Option<(&str, Digest)> {
-        self.0.iter().find_map(|run| Some((&*run.input, run.digest_at(seq)?)))
+        self.runs.iter().find_map(|run| Some((&*run.input, run.digest_at(seq)?)))
+    }
+
+    /// The error for two inputs that have different digests at this number.
+    pub(super) fn conflict(&self, one: &str, other: &str, seq: Seq) -> RestoreError {
+        if self.has_programs {
+            return UsesProgramsError::Execution.into();
+        }
+        RestoreError::conflict(one, other, seq)
     }
 
     pub(super) fn add(
@@ -46,15 +59,15 @@ impl ForkCheck {
     ) -> Result<(), RestoreError> {
         if let Some((other, proven)) = self.proven_at(seq) {
             if proven != digest {
-                return Err(RestoreError::conflict(other, input, seq));
+                return Err(self.conflict(other, input, seq));
             }
             return Ok(());
         }
-        match self.0.last_mut() {
+        match self.runs.last_mut() {
             Some(run) if run.input == input && run.first.plus(run.digests.len() as u64) == seq => {
                 run.digests.push(digest);
             }
-            _ => self.0.push(Run { input: input.into(), first: seq, digests: vec![digest] }),
+            _ => self.runs.push(Run { input: input.into(), first: seq, digests: vec![digest] }),
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::{
 use crate::{LedgerRecord, Replay, ReplayError, ReplayEvent};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, Seq};
-use quorate_execution::Executor;
+use quorate_execution::{Executor, may_use_programs};
 use quorate_message::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -103,6 +103,9 @@ impl Merge {
             }
             (_, Ok(executor)) => self.stop.before_batch(executor, None),
             (_, Err(_)) => {}
+        }
+        if let LedgerRecord::Decided(_, Some(batch)) = &record {
+            self.forks.has_programs |= may_use_programs(batch);
         }
         match replay.apply(record).map_err(invalid(input))? {
             ReplayEvent::Batch(batch) => {

@@ -17,8 +17,7 @@ use crate::{LedgerRecord, Replay, ReplayError};
 use merge::{Merge, Merged};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{ClientId, Committee, Seq, Timestamp};
-use quorate_execution::Executor;
-use quorate_message::origin::ClientConflict;
+use quorate_execution::{Executor, RestoreStateError, UsesProgramsError};
 use quorate_message::{ActiveEpoch, Origin, Parameters, VerifiedGenesis};
 use quorate_state::{
     Base, ClientRecord, MAX_RESTORED_REVISION, Protection, RawService, RawSnapshot, Tree,
@@ -87,7 +86,9 @@ pub enum RestoreError {
     )]
     NoBase,
     #[error("the old cluster file does not fit its base.state: {0}")]
-    Base(ClientConflict),
+    Base(RestoreStateError),
+    #[error(transparent)]
+    Programs(#[from] UsesProgramsError),
     #[error(
         "that time is before the first batch, so nothing would be restored: choose a later one"
     )]
@@ -119,6 +120,13 @@ pub enum RestoreError {
 }
 
 impl RestoreError {
+    fn of_base(error: RestoreStateError) -> RestoreError {
+        match error {
+            RestoreStateError::Programs(error) => RestoreError::Programs(error),
+            error => RestoreError::Base(error),
+        }
+    }
+
     fn conflict(one: &str, other: &str, seq: Seq) -> RestoreError {
         RestoreError::Conflict { one: one.into(), other: other.into(), seq }
     }
@@ -256,7 +264,7 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
     {
         let first =
             load_base(origin)?.map(|base| Executor::on_base(&genesis, Arc::clone(service), base));
-        merge.add_state(first.transpose().map_err(RestoreError::Base)?);
+        merge.add_state(first.transpose().map_err(RestoreError::of_base)?);
     }
     let Merged { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas } =
         merge.finish()?;

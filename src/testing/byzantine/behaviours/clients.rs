@@ -222,10 +222,9 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
             _ => request.status = quorate_kv::RequestStatus::Executed(1),
         },
         KvOutcome::Requests(all) => all.0.clear(),
-        KvOutcome::Called { output, .. } => *output = Blob::concat(output, b"0"),
         KvOutcome::History(page) => falsify_history(page, is_short),
         KvOutcome::Usage { clients, .. } => clients.0.clear(),
-        KvOutcome::Nested(_) | KvOutcome::Revision => {}
+        KvOutcome::Nested(_) | KvOutcome::Revision | KvOutcome::Called => {}
         _ => quorate_core::unknown_variant(),
     }
 }

@@ -14,9 +14,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::{self, Blob};
 use quorate_kv::model::{Store, refusal_of_version};
-use quorate_kv::{
-    Action, HistoryPage, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, ProgramError,
-};
+use quorate_kv::{Action, HistoryPage, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::{
     Batch, BatchItem, Command, CommandRefusal, CommandResult, Configuration, Genesis, ItemKey,
     Parameters, ProposalStanding, ProposalStatus, Request, Response, TimerReport,
@@ -128,7 +126,6 @@ impl Replay {
         let mut store = Store::new(members.present().parameters.history_bytes);
         store.protocol_version = members.version_after(0);
         store.room.result_bytes = members.present().parameters.result_bytes;
-        store.cluster = summary.chain;
         store.parties = members.parties();
         store.follow(&[], members.clients().records(), 0);
         let clients = BTreeMap::from([(0, members.clients().clone())]);
@@ -471,9 +468,6 @@ impl Replay {
     }
 
     fn inform_store(&mut self) {
-        if self.members.policies().iter().any(|new| self.store.is_upgrade(new)) {
-            self.events.count("program upgraded");
-        }
         self.store.parties = self.members.parties();
         self.store.follow(self.members.policies(), self.members.clients().records(), self.executed);
     }
@@ -506,16 +500,7 @@ impl Replay {
             KvResult::Done { outcome: KvOutcome::Request(request, _), .. } => {
                 self.events.count(&format!("change request {}", request.status.name()));
             }
-            KvResult::Done { outcome: KvOutcome::Called { .. }, .. } => {
-                self.events.count("call accepted");
-            }
-            KvResult::Refused(KvRefusal::Program(ProgramError::Paused)) => {
-                self.events.count("call of a paused program")
-            }
-            KvResult::Refused(KvRefusal::Program(ProgramError::OtherCode { .. })) => {
-                self.events.count("call of other code")
-            }
-            KvResult::Refused(KvRefusal::Program(_)) => self.events.count("call refused"),
+            KvResult::Refused(KvRefusal::Program(_)) => self.events.count("call or upload refused"),
             KvResult::Refused(KvRefusal::Policy(_)) => self.events.count("refused by a policy"),
             KvResult::Refused(KvRefusal::Denied(Denial::NeedsVersion { needed: 4, .. })) => {
                 self.events.count("history refused before the switch");

@@ -15,7 +15,7 @@
 //! | `## TITLE`, `> TEXT`, `// COMMENT` | a heading, a remark on the page, a comment |
 //!
 //! `$NAME` is the latest printed field of that name. `$address0` and `$port0` are free, up to 5. The
-//! file `counter.wasm` is a program, and `password` has one line.
+//! file `password` has one line.
 
 use super::shape::Shape;
 use crate::support::{Cluster, TEST_TIMEOUT, frequent_checkpoints, quorate, until_found};
@@ -119,8 +119,6 @@ impl Shell {
             variables.insert(format!("port{index}"), second.to_string());
         }
         let cluster = Cluster::create_files(frequent_checkpoints());
-        let program = cluster.layout.directory.join("counter.wasm");
-        std::fs::write(program, quorate_program::samples::counter(1)).expect("a writable disk");
         let password = cluster.layout.directory.join("password");
         std::fs::write(password, "secret\n").expect("a writable disk");
         Shell { cluster, config: "config/client-0.toml".to_owned(), variables, running: Vec::new() }

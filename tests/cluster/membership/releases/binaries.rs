@@ -1,8 +1,10 @@
 //! Runs the commands of each release.
 
-use crate::support::{ReplicaProcesses, TEST_TIMEOUT, connect, replace_in_file, within};
+use crate::support::{
+    ReplicaProcesses, TEST_TIMEOUT, connect, pin_new_cluster, replace_in_file, within,
+};
 use quorate_client::{ClientBuilder, KeyValueClient};
-use quorate_config::ports;
+use quorate_config::{Layout, ports};
 use quorate_node::internal::ReplicaConfig;
 use quorate_testkit::internal::{Processes, existing_layout, temporary_directory};
 use serde_json::Value;
@@ -13,23 +15,15 @@ use tokio::process::Command;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Release {
-    /// Release 0.5.1, which lacks protocol version 4, but whose clients must outlive the switch.
-    Oldest,
     Previous,
     Current,
 }
 
 impl Release {
-    /// The releases whose replicas run in one cluster.
     pub const BOTH: [Release; 2] = [Release::Previous, Release::Current];
-
-    /// The releases whose clients use that cluster.
-    pub const ALL: [Release; 3] = [Release::Oldest, Release::Previous, Release::Current];
 
     pub fn binary(self) -> PathBuf {
         let path = match self {
-            Release::Oldest => env::var("QUORATE_OLDEST")
-                .expect("QUORATE_OLDEST must name a binary; `.ci/long releases` builds it"),
             Release::Previous => env::var("QUORATE_PREVIOUS")
                 .expect("QUORATE_PREVIOUS must name a binary; `.ci/long releases` builds it"),
             Release::Current => {
@@ -39,27 +33,9 @@ impl Release {
         fs::canonicalize(&path).unwrap_or_else(|error| panic!("{self} is not at {path}: {error}"))
     }
 
-    /// The command that asks this question of a receipt, in the spelling of this release.
-    pub fn verify_command(self, file: &str, question: &str) -> String {
-        let options = match self {
-            Release::Current => format!("--question {question}"),
-            Release::Oldest | Release::Previous => {
-                let options =
-                    question.replace("--consent-of", "--consent").replace(" --", " --expect-");
-                let (kind, options) = options.split_once(' ').unwrap_or((question, ""));
-                match kind {
-                    "state" => format!("--expect-read {options}"),
-                    "refusal" => "--expect-refusal".to_owned(),
-                    _ => options.replace("--expect-prefix", "--expect-call"),
-                }
-            }
-        };
-        format!("receipt verify {file} {options}")
-    }
-
     pub fn other(self) -> Release {
         match self {
-            Release::Oldest | Release::Previous => Release::Current,
+            Release::Previous => Release::Current,
             Release::Current => Release::Previous,
         }
     }
@@ -68,7 +44,6 @@ impl Release {
 impl fmt::Display for Release {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
-            Release::Oldest => "the oldest release",
             Release::Previous => "the previous release",
             Release::Current => "the current release",
         })
@@ -99,6 +74,15 @@ impl Directory {
             replace_in_file(config, &admin.to_string(), &format!("127.0.0.1:{port}"));
         }
         ReplicaProcesses(Processes::new(release.binary(), layout).expect("valid files"))
+    }
+
+    /// Takes over client 0 of the cluster from which this one was restored.
+    pub fn adopt_client_of(&self, old: &Layout) {
+        let config = "config/client-0.toml";
+        for file in [config, "keys/client-0.key", "keys/client-0-tls.key"] {
+            fs::copy(old.directory.join(file), self.path().join(file)).expect(file);
+        }
+        pin_new_cluster(&self.path().join(config), old);
     }
 
     /// A client in this process, which is of the current release.

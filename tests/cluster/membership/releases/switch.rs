@@ -1,18 +1,15 @@
-//! What each release does before and after the switch to version 4, which the oldest one lacks.
+//! What each release does before and after the switch to version 4.
 
-use super::binaries::Release::{Current, Oldest, Previous};
+use super::binaries::Release::{Current, Previous};
 use super::binaries::{Directory, Release};
 use super::users::{AS_ACME, AS_BOLT, snapshot_of};
-use crate::membership::upgrade::{SWITCH, history};
+use crate::membership::upgrade::history;
 use quorate_client::Denial;
 use quorate_config::ClusterFile;
 use quorate_core::wire;
 use quorate_kv::{ChangeCause, HistoryQuery, KvOperation, KvRefusal, KvResult};
 use serde_json::Value;
 use std::fs;
-
-/// How each error of the oldest release names its cause.
-pub const NEW_VERSION: &str = "protocol version 4";
 
 /// A restore refuses an old snapshot if the cluster file proves that later epochs would be lost.
 pub const OLD_CLUSTER_FILE: &str = "before-the-switch.toml";
@@ -33,19 +30,6 @@ pub async fn use_new_version_too_early(directory: &Directory) {
     }
 }
 
-/// The current release must not propose the switch to members that could not follow it.
-pub async fn require_refusal_for_oldest_replicas() {
-    let directory = Directory::new();
-    let mut processes = directory.create_cluster(Oldest, "init").await;
-    for id in processes.ids() {
-        processes.start(id).expect("the replica starts");
-    }
-    directory.run(Current, "put key value").await;
-    let switch = format!("{SWITCH} --admin-key keys/admin-0.key");
-    let refusal = directory.expect(Current, 1, &switch).await.to_string();
-    assert!(refusal.contains("upgrade and restart"), "{refusal}");
-}
-
 /// Data from before the switch. Random operations might delete or compact it.
 pub struct OldData {
     policies: Value,
@@ -56,11 +40,11 @@ impl OldData {
     pub async fn write(directory: &Directory) -> OldData {
         let root = directory.path();
         fs::copy(root.join("config/cluster.toml"), root.join(OLD_CLUSTER_FILE)).expect("a copy");
-        directory.run(Oldest, &format!("put {KEY} first {AS_ACME}")).await;
-        directory.run(Oldest, &format!("put {KEY} second {AS_ACME}")).await;
-        let granted = directory.run(Oldest, "lease grant 1h").await;
+        directory.run(Previous, &format!("put {KEY} first {AS_ACME}")).await;
+        directory.run(Previous, &format!("put {KEY} second {AS_ACME}")).await;
+        let granted = directory.run(Previous, "lease grant 1h").await;
         let lease = granted["lease"].as_str().expect("an id").to_owned();
-        directory.run(Oldest, &format!("put leased value --lease {lease}")).await;
+        directory.run(Previous, &format!("put leased value --lease {lease}")).await;
         OldData { policies: policies(directory).await, lease }
     }
 
@@ -68,62 +52,52 @@ impl OldData {
     pub async fn require_kept(self, directory: &Directory) {
         assert_eq!(policies(directory).await, self.policies);
 
-        directory.expect(Oldest, 1, &format!("put {KEY} stolen {AS_BOLT}")).await;
-        directory.run(Oldest, &format!("put {KEY} third {AS_ACME}")).await;
+        directory.expect(Previous, 1, &format!("put {KEY} stolen {AS_BOLT}")).await;
+        directory.run(Previous, &format!("put {KEY} third {AS_ACME}")).await;
         let changes = history(&directory.client("bolt").await, KEY).await.expect("a history");
         let causes = Vec::from_iter(changes.into_iter().map(|change| change.cause));
         assert_eq!(causes, [ChangeCause::Alone, ChangeCause::Unknown, ChangeCause::Unknown]);
 
-        directory.run(Oldest, "get leased").await;
-        directory.run(Oldest, &format!("lease revoke {}", self.lease)).await;
+        directory.run(Previous, "get leased").await;
+        directory.run(Previous, &format!("lease revoke {}", self.lease)).await;
         let leased = directory.client("0").await.get("leased").await.expect("an answer");
         assert_eq!(leased.found, None);
     }
 }
 
 async fn policies(directory: &Directory) -> Value {
-    let list = directory.run(Oldest, "policy list").await;
+    let list = directory.run(Previous, "policy list").await;
     list.get("policies").expect("a list").clone()
 }
 
-/// All releases verify the first receipt. The oldest one cannot judge that of a history (EP-22).
+/// Both releases verify a receipt from before the switch, and one of the new operation.
 pub async fn verify_receipts(directory: &Directory) {
-    let claim = "change --key founded --value yes";
-    for release in Release::ALL {
-        directory.run(release, &release.verify_command("first.receipt", claim)).await;
-    }
+    let verify = "receipt verify first.receipt --question change --key founded --value yes";
+    run_with_both(directory, verify).await;
     let operation = KvOperation::History(HistoryQuery::of("founded"));
     let read = directory.client("0").await.execute_with_receipt(operation).await;
     let receipt = read.expect("a result").receipt.expect("a receipt");
     fs::write(directory.path().join("history.receipt"), receipt.to_bytes()).expect("a new file");
-    let verify = |release: Release| {
-        release.verify_command("history.receipt", "state --key founded --value yes")
-    };
-    for release in Release::BOTH {
-        directory.run(release, &verify(release)).await;
-    }
-    require_oldest_refuses(directory, &verify(Oldest)).await;
+    let verify = "receipt verify history.receipt --question state --key founded --value yes";
+    run_with_both(directory, verify).await;
 }
 
 /// Each release executes all batches again, and compares its states with the checkpoints. That
-/// includes the batches which its replicas have skipped by a state transfer. The oldest release
-/// gets as far as the switch.
+/// includes the batches which its replicas have skipped by a state transfer.
 pub async fn verify_backups(directory: &Directory) {
-    run_with_all(directory, "ledger follow ledger --once").await;
-    run_with_all(directory, "ledger verify ledger --require-from 1").await;
-    require_oldest_refuses(directory, "snapshot save switched.snapshot").await;
+    run_with_both(directory, "ledger follow ledger --once").await;
+    run_with_both(directory, "ledger verify ledger --require-from 1").await;
     for release in Release::BOTH {
         let snapshot = format!("{release:?}-switched.snapshot");
         directory.run(release, &format!("snapshot save {snapshot}")).await;
-        run_with_all(directory, &format!("snapshot verify {snapshot}")).await;
+        run_with_both(directory, &format!("snapshot verify {snapshot}")).await;
     }
 }
 
-/// Parties with different releases get the same files for version 3. The oldest one refuses the
-/// files of version 4.
+/// Parties with different releases get the same files.
 pub async fn found_with_mixed_releases(directory: &Directory) {
     for (name, release) in
-        [("acme", Oldest), ("bolt", Previous), ("cora", Current), ("dune", Current)]
+        [("acme", Previous), ("bolt", Previous), ("cora", Current), ("dune", Current)]
     {
         let new = format!("party new {name} --address {name}.example:7100 --dir {name}");
         directory.run(release, &new).await;
@@ -131,37 +105,26 @@ pub async fn found_with_mixed_releases(directory: &Directory) {
     let parties = "acme.party bolt.party cora.party dune.party --name trade";
     let assemble = format!("party assemble {parties}");
     let snapshot = snapshot_of(Previous);
-    let restore = format!("snapshot restore {snapshot} --cluster {OLD_CLUSTER_FILE}");
-    for release in Release::ALL {
+    let old = ClusterFile::load(&directory.path().join(OLD_CLUSTER_FILE)).expect("a file");
+    let id = old.id().0;
+    let restore =
+        format!("snapshot restore {snapshot} --cluster {OLD_CLUSTER_FILE} --cluster-id {id}");
+    for release in Release::BOTH {
         let found = format!("{assemble} --set protocol_version=3 --dir {release:?}-founded");
         directory.run(release, &found).await;
-        let mut restore = format!("{restore} --party {parties} --dir {release:?}-restored");
-        if let Current = release {
-            let file = ClusterFile::load(&directory.path().join(OLD_CLUSTER_FILE)).expect("a file");
-            restore += &format!(" --cluster-id {}", file.id().0);
-        }
+        let restore = format!("{restore} --party {parties} --dir {release:?}-restored");
         directory.run(release, &restore).await;
     }
     for file in ["founded/cluster.toml", "restored/cluster.toml", "restored/base.state"] {
         let read = |release| fs::read(directory.path().join(format!("{release:?}-{file}")));
-        for release in [Oldest, Previous] {
-            let is_same = read(release).expect(file) == read(Current).expect(file);
-            assert!(is_same, "{file} of {release} differs");
-        }
+        assert!(read(Previous).expect(file) == read(Current).expect(file), "{file} differs");
     }
     directory.run(Current, &format!("{assemble} --dir latest")).await;
-    run_with_all(directory, "config check latest/cluster.toml").await;
+    run_with_both(directory, "config check latest/cluster.toml").await;
 }
 
-/// Requires that the oldest release names the version that it lacks, and the others succeed.
-async fn run_with_all(directory: &Directory, line: &str) {
-    require_oldest_refuses(directory, line).await;
+async fn run_with_both(directory: &Directory, line: &str) {
     for release in Release::BOTH {
         directory.run(release, line).await;
     }
-}
-
-async fn require_oldest_refuses(directory: &Directory, line: &str) {
-    let refusal = directory.expect(Oldest, 7, line).await.to_string();
-    assert!(refusal.contains(NEW_VERSION), "{line}: {refusal}");
 }

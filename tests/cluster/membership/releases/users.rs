@@ -2,15 +2,14 @@
 
 use super::binaries::{Directory, Release};
 use super::switch::OLD_CLUSTER_FILE;
-use crate::support::{pin_new_cluster, send_http, until, within};
+use crate::support::{send_http, until, within};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_client::KeyValueClient;
 use quorate_config::Layout;
 use quorate_core::random::Random;
 use quorate_core::wire::List;
-use quorate_kv::random_operations::{churn, draw, draw_call, draw_shared, move_between_leases};
+use quorate_kv::random_operations::{churn, draw, draw_shared, move_between_leases};
 use quorate_kv::{Action, Block, KvOperation, KvResult};
-use quorate_program::samples::counter;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,26 +21,21 @@ pub const AS_ACME: &str = "--config config/client-acme.toml";
 pub const AS_BOLT: &str = "--config config/client-bolt.toml";
 
 /// The prefixes that acme and bolt share, and their policies.
-const POLICIES: [(&str, &str); 4] = [
-    ("once/", "write-once"),
-    ("names/", "owned"),
-    ("deals/", "consent"),
-    ("count/", "program --code counter.wasm"),
-];
+const POLICIES: [(&str, &str); 3] =
+    [("once/", "write-once"), ("names/", "owned"), ("deals/", "consent")];
 
 pub struct Users<'a> {
     directory: &'a Directory,
     clients: Vec<KeyValueClient>,
     /// One of each release. They never restart.
-    gateways: [Gateway; 3],
+    gateways: [Gateway; 2],
     random: Random,
     names: u64,
 }
 
 impl<'a> Users<'a> {
-    /// Sets the policies and installs the program, with the previous release.
+    /// Sets the policies with the previous release.
     pub async fn start(directory: &'a Directory) -> Users<'a> {
-        std::fs::write(directory.path().join("counter.wasm"), counter(1)).expect("a writable disk");
         directory.run(Release::Previous, "put founded yes --receipt first.receipt").await;
         for (prefix, policy) in POLICIES {
             let change = format!("policy set {prefix} {policy} --parties acme,bolt {AS_ACME}");
@@ -52,7 +46,6 @@ impl<'a> Users<'a> {
             clients.push(directory.client(name).await);
         }
         let gateways = [
-            Gateway::start(directory, Release::Oldest).await,
             Gateway::start(directory, Release::Previous).await,
             Gateway::start(directory, Release::Current).await,
         ];
@@ -74,9 +67,9 @@ impl<'a> Users<'a> {
             let random = &mut self.random;
             let mut operations = [churn("acme/"), move_between_leases("acme/")].concat();
             operations.extend((0..30).map(|_| draw(random, "acme/", latest)));
-            operations.extend((0..10).map(|_| draw_call(random, b"count/", None)));
             for (prefix, _) in POLICIES {
                 operations.push(write_many_keys(prefix));
+                operations.push(call(prefix));
                 operations.extend((0..20).map(|_| draw_shared(random, prefix, latest, number)));
             }
             let bundle = operations.iter().map(|operation| operation.to_bytes().into());
@@ -90,7 +83,7 @@ impl<'a> Users<'a> {
 
     /// Each gateway must read what another one has just written.
     pub async fn use_gateways(&mut self) {
-        for (writer, reader) in [(0, 1), (1, 2), (2, 0)] {
+        for (writer, reader) in [(0, 1), (1, 0)] {
             let key = BASE64_STANDARD.encode(self.new_name());
             self.gateways[writer].post("put", json!({"key": key, "value": key})).await;
             let reader = &self.gateways[reader];
@@ -99,14 +92,16 @@ impl<'a> Users<'a> {
         }
     }
 
-    /// Uses the command line of one release. All releases verify the receipts.
+    /// Uses the command line of one release. Both releases verify the receipts.
     pub async fn use_commands(&mut self, release: Release) {
         let directory = self.directory;
         let name = self.new_name();
         let prove = async |code, line: String, claim: String| {
             directory.expect(release, code, &format!("{line} --receipt receipt")).await;
-            for verifier in Release::ALL {
-                directory.run(verifier, &verifier.verify_command("receipt", &claim)).await;
+            for verifier in Release::BOTH {
+                directory
+                    .run(verifier, &format!("receipt verify receipt --question {claim}"))
+                    .await;
             }
             std::fs::remove_file(directory.path().join("receipt")).expect("a receipt");
         };
@@ -115,13 +110,10 @@ impl<'a> Users<'a> {
         prove(0, format!("put once/{name} first {AS_ACME}"), has("once/", "first")).await;
         prove(1, format!("put once/{name} second {AS_ACME}"), "refusal".into()).await;
 
-        // The program writes the name of its caller.
-        prove(0, format!("call count/ p{name} {AS_BOLT}"), "call --prefix count/".into()).await;
-        prove(0, format!("get count/{name}"), format!("state --key count/{name} --value bolt"))
+        prove(0, format!("get once/{name}"), format!("state --key once/{name} --value first"))
             .await;
 
-        let verb = if matches!(release.other(), Release::Current) { "request" } else { "propose" };
-        let line = format!("consent {verb} --put deals/{name} agreed {AS_ACME}");
+        let line = format!("consent request --put deals/{name} agreed {AS_ACME}");
         let request = directory.run(release.other(), &line).await;
         let approve = format!("consent approve {} {AS_BOLT}", request["number"]);
         prove(0, approve, has("deals/", "agreed") + " --consent-of acme,bolt").await;
@@ -142,9 +134,9 @@ impl<'a> Users<'a> {
         self.directory.run(release.other(), &format!("snapshot verify {snapshot}")).await;
     }
 
-    /// The oldest release begins a ledger, and the later ones continue it.
+    /// The previous release begins a ledger, and the current one continues it.
     pub async fn begin_ledger(&self) {
-        for release in Release::ALL {
+        for release in Release::BOTH {
             self.directory.run(release, "ledger follow ledger --once").await;
         }
     }
@@ -162,11 +154,7 @@ impl<'a> Users<'a> {
         for id in processes.ids() {
             processes.start(id).expect("the replica starts");
         }
-        let config = "config/client-0.toml";
-        for file in [config, "keys/client-0.key", "keys/client-0-tls.key"] {
-            std::fs::copy(old.directory.join(file), restored.path().join(file)).expect(file);
-        }
-        pin_new_cluster(&restored.path().join(config), old);
+        restored.adopt_client_of(old);
         assert_eq!(restored.run(Release::Current, "get founded").await["value"], "yes");
     }
 }
@@ -180,6 +168,11 @@ fn write_many_keys(prefix: &str) -> KvOperation {
     let then = (0..20).map(|number| Action::put(format!("{prefix}many-{number}"), "")).collect();
     let block = Block { compares: List::default(), then, otherwise: List::default() };
     KvOperation::Txn(vec![block].into())
+}
+
+/// Both releases must refuse this alike, although only the previous one has programs (PO-7).
+fn call(prefix: &str) -> KvOperation {
+    KvOperation::Call { prefix: prefix.into(), input: "input".into(), code: None }
 }
 
 struct Gateway {

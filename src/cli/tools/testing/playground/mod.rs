@@ -29,7 +29,7 @@ use quorate_client::{Client, ClientBuilder, KeyValueClient};
 use quorate_console::Console;
 use quorate_core::types::Span;
 use quorate_gateway::{Gateway, Security};
-use quorate_testkit::internal::{Administrators, Setting};
+use quorate_testkit::internal::Setting;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -221,7 +221,6 @@ impl Demo {
         let options = quorate_gateway::GatewayOptions {
             advertise: urls.collect(),
             has_consent: true,
-            has_programs: true,
             ..Default::default()
         };
         let config = client_config(&self.directory, identity)?;
@@ -234,13 +233,6 @@ impl Demo {
             }
         });
         Ok((address, client.client().clone()))
-    }
-
-    /// Installs a program with the approval of all administrators, and lets all parties call it.
-    pub async fn install_program(&self, prefix: &[u8], module: &Path) -> Result<(), DemoError> {
-        let parties = self.directory.parties();
-        let administrators = Administrators::connect(&self.directory.layout, &parties).await?;
-        Ok(administrators.install_program(prefix, module).await?)
     }
 
     /// Restarts a replica with a byzantine behaviour.

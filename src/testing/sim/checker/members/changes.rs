@@ -152,13 +152,7 @@ impl Attempt<'_> {
             Change::Client(change) => self.change_client(change),
             Change::AmendKeys(amendments) => self.amend(amendments),
             Change::SetPolicy { prefix, to: Some(policy), .. } => self.set_policy(prefix, policy),
-            Change::SetPolicy { prefix, to: None, from } => {
-                let store = self.amended.as_ref().unwrap_or(self.at.store);
-                let is_program = matches!(from, Some(Policy::Program { .. }));
-                refuse_if(
-                    is_program && store.has_keys_under(prefix),
-                    PolicyRefusal::ProgramHasKeys,
-                )?;
+            Change::SetPolicy { prefix, to: None, .. } => {
                 self.policies.retain(|current| current.prefix != *prefix);
                 Ok(())
             }
@@ -288,7 +282,6 @@ impl Attempt<'_> {
             let can_be_met = (1..=parties.len()).contains(&usize::from(*needed));
             refuse_if(!is_ascending || !can_be_met, PolicyRefusal::Parties)?;
         }
-        let is_installed = self.policies.iter().any(|current| current.policy == *policy);
         let index = self.policies.iter().position(|current| current.prefix == *prefix);
         let replaced = index.map(|index| self.policies.remove(index).policy);
         let overlaps = |other: &&Protection| {
@@ -297,16 +290,11 @@ impl Attempt<'_> {
         if let Some(other) = self.policies.iter().find(overlaps) {
             return Err(PolicyRefusal::Overlap(other.prefix.clone()).into());
         }
-        let keeps_kind = matches!(
-            (replaced, policy),
-            (Some(Policy::Consent { .. }), Policy::Consent { .. })
-                | (Some(Policy::Program { .. }), Policy::Program { .. })
-        );
+        let keeps_kind =
+            matches!((replaced, policy), (Some(Policy::Consent { .. }), Policy::Consent { .. }));
         let store = self.amended.as_ref().unwrap_or(self.at.store);
         refuse_if(store.has_keys_under(prefix) && !keeps_kind, PolicyRefusal::NotEmpty)?;
-        if let (Policy::Program { code: Some(code) }, false) = (policy, is_installed) {
-            store.require_module(*code)?;
-        }
+        refuse_if(matches!(policy, Policy::Program { .. }), PolicyRefusal::NoModule)?;
         let since = self.number;
         self.policies.push(Protection { prefix: prefix.clone(), policy: policy.clone(), since });
         self.policies.sort_by(|one, other| one.prefix.cmp(&other.prefix));

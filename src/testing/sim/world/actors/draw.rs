@@ -10,7 +10,7 @@ use quorate_core::name::Name;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Digest, ReplicaId, Span, Timestamp};
 use quorate_core::wire::Blob;
-use quorate_kv::random_operations::{draw_key, draw_module};
+use quorate_kv::random_operations::draw_key;
 use quorate_message::{
     AdminRequest, AdminVerdict, Change, ChangeProposal, ClientChange, ClientRequest, Command,
     Overview, Parameters, PartyKeys, PartyRequest, ProposalId, ReplicaRef, SignedProposal, version,
@@ -271,18 +271,7 @@ impl Draw<'_> {
         } else {
             current.map(|current| current.policy.clone())
         };
-        let is_program = from.as_ref().is_some_and(Policy::is_program);
-        let to = match self.random.below(10) {
-            0..7 if is_program => Some(self.program()),
-            7 if is_program => None,
-            _ => self.policy(),
-        };
-        Change::SetPolicy { prefix, from, to }
-    }
-
-    fn program(&mut self) -> Policy {
-        let code = Digest::of(&draw_module(self.random));
-        Policy::Program { code: self.random.in_thousand(880).then_some(code) }
+        Change::SetPolicy { prefix, from, to: self.policy() }
     }
 
     /// It guesses the holders, so many of these proposals are blocked.
@@ -301,11 +290,15 @@ impl Draw<'_> {
     }
 
     fn policy(&mut self) -> Option<Policy> {
-        match self.random.below(16) {
+        match self.random.below(12) {
             0 => return None,
             1 => return Some(Policy::WriteOnce),
             2..=3 => return Some(Policy::Owned),
-            4..=8 => return Some(self.program()),
+            // A party can still propose a program, but that must have no effect (PO-7).
+            4 => {
+                let code = self.random.in_thousand(500).then(|| Digest::of(b"module"));
+                return Some(Policy::Program { code });
+            }
             _ => {}
         }
         let mut parties = self.overview.admins.names.to_vec();

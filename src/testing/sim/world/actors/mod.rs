@@ -23,12 +23,11 @@ use quorate_core::types::{
     ClientId, ClientProcess, Digest, Instant, ProcessId, RequestNumber, SessionId, Span,
 };
 use quorate_core::wire::Blob;
-use quorate_kv::random_operations::{draw_call, draw_history, draw_module, draw_shared};
+use quorate_kv::random_operations::{draw_history, draw_shared, draw_withdrawn};
 use quorate_kv::{ConsentOperation, KvOperation};
 use quorate_message::{
     Admins, ChangeProposal, ClientMessage, ClientProfile, Genesis, Request, Signed,
 };
-use quorate_state::Protection;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -139,11 +138,6 @@ impl Actors {
     fn draw_request(&mut self, model: &Replay, cluster: ClusterId) -> Signed<Request> {
         let (client, signer) = self.draw_actor(model);
         let operations = self.draw_actions(client, model, cluster);
-        // All simulated replicas share one cache. The first to execute the next call then compiles
-        // its program as after a restart, and the others do not (PG-4).
-        if self.random.in_thousand(100) {
-            quorate_kv::forget_compiled_programs();
-        }
         let used = self.numbers.entry(client).or_default();
         let acknowledged = *used;
         *used += operations.len() as u64;
@@ -189,20 +183,14 @@ impl Actors {
         let request = model.last_request();
         let mut operations = Vec::new();
         for _ in 0..random.between(0, max_operations) {
-            let is_call = |set: &&Protection| set.policy.is_program();
-            let operation = match random.pick(policies).filter(is_call) {
-                Some(program) if random.in_thousand(700) => {
-                    draw_call(random, &program.prefix, program.policy.code())
-                }
-                _ if random.in_thousand(20) => draw_call(random, SHARED_KEYS.as_bytes(), None),
-                _ => draw_shared(random, SHARED_KEYS, revision, request),
+            let operation = if random.in_thousand(20) {
+                draw_withdrawn(random, SHARED_KEYS)
+            } else {
+                draw_shared(random, SHARED_KEYS, revision, request)
             };
             operations.push(Blob::from(operation.to_bytes()));
         }
         let has_only_command = operations.is_empty();
-        if random.in_thousand(400) {
-            operations.insert(0, KvOperation::Upload(draw_module(random)).to_bytes().into());
-        }
         let has_room = operations.len() as u64 <= max_operations;
         if !has_only_command && has_room && random.in_thousand(500) {
             operations.push(draw_history(random, SHARED_KEYS, revision));

@@ -1,7 +1,7 @@
 //! Runs the actors against execution alone, and compares each result with the model.
 //!
 //! A simulated cluster spends its time on agreement, so few of its runs get as far as an executed
-//! change request or an upgraded program. Without a cluster, a run can be long enough.
+//! change request. Without a cluster, a run can be long enough.
 
 use super::Actors;
 use crate::checker::Replay;
@@ -20,13 +20,9 @@ const RUNS: u64 = 300;
 const BATCHES: usize = 300;
 
 /// Each must happen in one of twenty runs.
-const EVENTS: [&str; 17] = [
-    "call accepted",
-    "call refused",
-    "call of a paused program",
-    "call of other code",
-    "program upgraded",
-    "refusal PolicyProgramHasKeys",
+const EVENTS: [&str; 12] = [
+    "call or upload refused",
+    "refusal PolicyNoModule",
     "change request executed",
     "change request stale",
     "change request withdrawn",
@@ -37,7 +33,6 @@ const EVENTS: [&str; 17] = [
     "history line from before the switch",
     "history line that outlived its compaction",
     "history line gap",
-    "history line program",
 ];
 
 #[test]
@@ -51,8 +46,8 @@ fn execution_matches_the_model_whatever_the_actors_attempt() {
     assert!(counts.iter().all(|(_, count)| 20 * count >= RUNS), "an event is too rare: {counts:?}");
 }
 
-/// Draws a batch in which each request builds on those before it: a new client signs, a new program
-/// is called. Requests that were drawn from the state before their batch could not know of these.
+/// Draws a batch in which each request builds on those before it: a new client signs, a new change
+/// request is approved. Requests that were drawn from the state before their batch could not know of these.
 fn draw_related_requests(
     actors: &mut Actors,
     model: &Replay,

@@ -1,0 +1,82 @@
+//! States that differ because release 0.7 has executed its programs: rule PO-7.
+
+use crate::restore::{combine, decided, disk};
+use quorate_core::types::{Digest, Seq, Span};
+use quorate_execution::UsesProgramsError;
+use quorate_kv::KvOperation;
+use quorate_ledger::restore::{RestoreError, Until};
+use quorate_ledger::{LedgerRecord, ReplayError};
+use quorate_message::{Batch, PeerMessage};
+use quorate_state::data::data_key;
+use world::solo::{Solo, parts_asked};
+
+fn upload(solo: &Solo) -> Batch {
+    let operation = KvOperation::Upload("module".into()).to_bytes();
+    solo.batch_of(&[&solo.request(2, 1, 0, &[&operation])])
+}
+
+/// Eight batches, of which the first is an upload.
+fn batches_with_upload(solo: &Solo) -> Vec<LedgerRecord> {
+    let batch = upload(solo);
+    let first = LedgerRecord::Decided(solo.any_committed(0, 1, batch.digest()), Some(batch));
+    std::iter::once(first).chain((2..=8).map(|seq| decided(solo, seq, "a"))).collect()
+}
+
+#[test]
+fn replica_does_not_continue_from_a_fetched_state_with_a_module() {
+    let mut donor = Solo::new(2);
+    donor.decide_up_to(8);
+    let mut tree = donor.state_at(8).clone();
+    tree.put(&data_key(b"\x0ddigest"), "module".into(), Seq(8));
+
+    let mut solo = Solo::new(1);
+    solo.status_from(0, 0, 8, 8);
+    solo.pass(Span::seconds(2));
+    let out = solo.peer(0, PeerMessage::Stable(solo.certified(8, tree.digest())));
+    let mut asked = parts_asked(&out);
+    while let Some((from, path)) = asked.pop() {
+        let part = tree.part(&path, 256 << 10).expect("the tree has the part");
+        asked.extend(parts_asked(&solo.peer(from, PeerMessage::Part(Seq(8), path, part))));
+    }
+    assert!(solo.replica().has_fetched_programs());
+    assert_eq!(solo.executed(), 0);
+}
+
+/// Otherwise, one upload would let a party disguise every later divergence.
+#[test]
+fn upload_explains_a_different_state_only_until_a_checkpoint_has_matched() {
+    let mut solo = Solo::new(1);
+    let mut ledger = batches_with_upload(&solo);
+    let other_state =
+        |solo: &Solo, seq| LedgerRecord::Checkpoint(solo.certified(seq, Digest::of(b"?")));
+    let error_of = |ledger: &[LedgerRecord]| match combine(&[ledger], Until::End) {
+        Err(RestoreError::Invalid { error, .. }) => error,
+        other => panic!("{:?}", other.err()),
+    };
+    let at_once = [ledger.clone(), vec![other_state(&solo, 8)]].concat();
+    assert_eq!(error_of(&at_once), ReplayError::Programs(UsesProgramsError::Execution));
+
+    for (seq, record) in (1..).zip(&ledger) {
+        let LedgerRecord::Decided(_, Some(batch)) = record else { panic!("it has only batches") };
+        solo.decide(0, seq, batch);
+    }
+    ledger.push(LedgerRecord::Checkpoint(solo.certified(8, solo.state_at(8).digest())));
+    ledger.extend((9..=16).map(|seq| decided(&solo, seq, "a")));
+    ledger.push(other_state(&solo, 16));
+    assert_eq!(error_of(&ledger), ReplayError::Diverged(Seq(16)));
+}
+
+/// Here, the signed state is in another input than the upload.
+#[test]
+fn restore_does_not_call_a_different_state_after_an_upload_a_fork() {
+    let mut other = Solo::new(1);
+    other.advance_to(8);
+    let state = Vec::from_iter(
+        disk(&other).into_iter().filter(|record| !matches!(record, LedgerRecord::Decided(..))),
+    );
+    let ledger = batches_with_upload(&other);
+    for inputs in [[&state[..], &ledger], [&ledger, &state]] {
+        let refusal = combine(&inputs, Until::End).err();
+        assert_eq!(refusal, Some(RestoreError::Programs(UsesProgramsError::Execution)));
+    }
+}
