@@ -122,8 +122,8 @@ pub enum NodeError {
     /// The other replicas use the WebAssembly programs of release 0.7.
     #[error(
         "the state that the other replicas have signed holds a WebAssembly module or the policy of a \
-         program, which only release 0.7 supports: go back to that release, and see \"Programs of \
-         release 0.7\" in docs/reference/compatibility.md"
+         program, which only release 0.7 supports: go back to that release, and see \
+         \"Programs of release 0.7\" in docs/reference/compatibility.md"
     )]
     Programs,
     /// The log lacks signatures that peers hold (ST-5), or is older than the state (ST-6).
