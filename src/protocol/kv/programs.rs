@@ -2,7 +2,7 @@
 //!
 //! One party alone can put either operation into a log, so every later release must still decode
 //! them and give the same answer. We answer as release 0.7 does when it refuses them, with the same
-//! work. So the two releases differ only on an upload that 0.7 would accept.
+//! work. So the two releases differ only on the upload of a party's client that may write.
 
 use crate::KvRefusal;
 use bincode::{Decode, Encode};

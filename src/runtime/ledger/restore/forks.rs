@@ -2,7 +2,8 @@
 
 use super::RestoreError;
 use quorate_core::types::{Digest, Seq};
-use quorate_execution::{Executor, UsesProgramsError};
+use quorate_execution::{Executor, may_use_programs};
+use quorate_message::Batch;
 
 /// A digest that covers the whole history so far, and at a checkpoint also the state.
 pub(super) fn history_digest(executor: &Executor) -> Digest {
@@ -32,9 +33,11 @@ impl Run {
 #[derive(Default)]
 pub(super) struct ForkCheck {
     runs: Vec<Run>,
-    /// Whether release 0.7 might have executed a batch of the inputs differently. Different states
-    /// are then no proof of a fork (PO-7).
-    pub(super) has_programs: bool,
+    /// The last batch that release 0.7 might have executed differently, unless a signed state has
+    /// confirmed our results since (PO-7).
+    unconfirmed_programs: Option<Seq>,
+    /// The latest signed state that an input has reached.
+    certified: Seq,
 }
 
 impl ForkCheck {
@@ -43,10 +46,27 @@ impl ForkCheck {
         self.runs.iter().find_map(|run| Some((&*run.input, run.digest_at(seq)?)))
     }
 
+    pub(super) fn on_batch(&mut self, seq: Seq, batch: Option<&Batch>) {
+        if batch.is_some_and(may_use_programs) {
+            self.unconfirmed_programs = self.unconfirmed_programs.max(Some(seq));
+        }
+    }
+
+    /// Notes that the input being read has reached the state that a quorum signed at `seq`.
+    pub(super) fn on_certified(&mut self, seq: Seq) {
+        self.unconfirmed_programs.take_if(|batch| *batch <= seq);
+        self.certified = self.certified.max(seq);
+    }
+
+    /// The last batch that may have used programs, if it is later than every signed state.
+    pub(super) fn unconfirmed_programs(&self) -> Option<Seq> {
+        self.unconfirmed_programs.filter(|batch| *batch > self.certified)
+    }
+
     /// The error for two inputs that have different digests at this number.
     pub(super) fn conflict(&self, one: &str, other: &str, seq: Seq) -> RestoreError {
-        if self.has_programs {
-            return UsesProgramsError::Execution.into();
+        if self.unconfirmed_programs.is_some() {
+            return RestoreError::OtherRelease { one: one.into(), other: other.into(), seq };
         }
         RestoreError::conflict(one, other, seq)
     }

@@ -9,7 +9,7 @@ use super::{
 use crate::{LedgerRecord, Replay, ReplayError, ReplayEvent};
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{Committee, Epoch, Seq};
-use quorate_execution::{Executor, may_use_programs};
+use quorate_execution::Executor;
 use quorate_message::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +25,7 @@ pub(super) struct Merged {
     pub(super) last_epoch_start: Seq,
     pub(super) committee: Committee,
     pub(super) old_replicas: BTreeSet<PublicKey>,
+    pub(super) unconfirmed_programs: Option<Seq>,
 }
 
 pub(super) struct Merge {
@@ -75,6 +76,7 @@ impl Merge {
         let mut replay = replay.for_disk(is_disk);
         for record in records {
             self.apply(&name, &mut replay, record?)?;
+            self.forks.on_certified(replay.certified());
         }
         self.add_state(replay.take_executor().map_err(invalid(&name))?);
         Ok(())
@@ -104,12 +106,10 @@ impl Merge {
             (_, Ok(executor)) => self.stop.before_batch(executor, None),
             (_, Err(_)) => {}
         }
-        if let LedgerRecord::Decided(_, Some(batch)) = &record {
-            self.forks.has_programs |= may_use_programs(batch);
-        }
         match replay.apply(record).map_err(invalid(input))? {
             ReplayEvent::Batch(batch) => {
                 self.batches.add(input, batch.seq, batch.digest)?;
+                self.forks.on_batch(batch.seq, batch.batch.as_ref());
                 let executor = replay.executor().map_err(invalid(input))?;
                 self.forks.add(input, batch.seq, history_digest(executor))
             }
@@ -127,6 +127,7 @@ impl Merge {
                 if batch.is_decided {
                     self.batches.add(input, batch.seq, batch.digest)?;
                 }
+                self.forks.on_batch(batch.seq, batch.batch.as_ref());
                 self.pending.add(input, replay.verifier().epoch().number(), batch);
                 Ok(())
             }
@@ -201,7 +202,17 @@ impl Merge {
         let committee = last_epoch.committee();
         let members = later.chain([&first_epoch]).flat_map(|epoch| &epoch.members);
         let old_replicas = members.map(|member| member.identity).collect();
-        Ok(Merged { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas })
+        let unconfirmed_programs = forks.unconfirmed_programs();
+        Ok(Merged {
+            last,
+            stop,
+            tail,
+            unreached_epoch,
+            last_epoch_start,
+            committee,
+            old_replicas,
+            unconfirmed_programs,
+        })
     }
 }
 

@@ -68,6 +68,8 @@ pub enum RestoreError {
          history has a fork; restore from the inputs of the side that you trust"
     )]
     Conflict { one: String, other: String, seq: Seq },
+    #[error("{one} and {other} differ at number {seq}: {}", UsesProgramsError::Execution)]
+    OtherRelease { one: String, other: String, seq: Seq },
     #[error("{0}")]
     NoEpochState(UnreachedEpoch),
     #[error(
@@ -217,6 +219,9 @@ pub struct Restored {
     pub has_later_policies: bool,
     /// The identity keys of all replicas that were ever members.
     pub old_replicas: BTreeSet<PublicKey>,
+    /// A batch that release 0.7 might have executed differently, and that no signed state covers
+    /// (PO-7).
+    pub unconfirmed_programs: Option<Seq>,
 }
 
 /// The state after a batch.
@@ -266,8 +271,16 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
             load_base(origin)?.map(|base| Executor::on_base(&genesis, Arc::clone(service), base));
         merge.add_state(first.transpose().map_err(RestoreError::of_base)?);
     }
-    let Merged { last, stop, tail, unreached_epoch, last_epoch_start, committee, old_replicas } =
-        merge.finish()?;
+    let Merged {
+        last,
+        stop,
+        tail,
+        unreached_epoch,
+        last_epoch_start,
+        committee,
+        old_replicas,
+        unconfirmed_programs,
+    } = merge.finish()?;
     let end = last.seq;
     let raise = |highest: u64| {
         let raised =
@@ -296,5 +309,6 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
         later_changes,
         has_later_policies: policies != later_policies,
         old_replicas,
+        unconfirmed_programs,
     })
 }
