@@ -110,3 +110,18 @@ async fn upload_splits_two_and_two_until_all_are_upgraded() {
     }
     directory.run(Release::Current, "snapshot save check.snapshot").await;
 }
+
+/// The check that the page on compatibility recommends, in a cluster that is too quiet to reach a
+/// checkpoint by itself.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous release: run `.ci/long releases`"]
+async fn check_before_the_upgrade_finds_a_recent_upload() {
+    let directory = Directory::new();
+    let _processes = start_with_upgraded(&directory, &[]).await;
+    let acme = directory.client("acme").await;
+    acme.execute(KvOperation::Upload("any bytes".into())).await.expect("release 0.7 accepts it");
+
+    directory.run(Release::Current, "member verify 0").await;
+    let refusal = directory.expect(Release::Current, 7, "snapshot save check.snapshot").await;
+    assert!(refusal.to_string().contains("only release 0.7"), "{refusal}");
+}
