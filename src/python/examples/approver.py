@@ -5,6 +5,7 @@ Each party runs one approver, with a client of its own. docs/examples/balances.m
 
 The balances are under a consent policy that needs three of the four parties. A request counts as the consent of the party
 that made it, so every change also needs two other parties, and two hostile parties can't break the rules on their own.
+For the same reason, a party must check its own requests with find_objection before it makes them.
 
 The approver stores nothing. The cluster knows which requests still wait for this party, so after a restart or a failure,
 the approver simply asks for them again.
