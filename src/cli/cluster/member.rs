@@ -10,7 +10,7 @@ use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::PublicFile;
 use quorate_admin::governance::members::{ListedReplica, Membership};
 use quorate_admin::store_output::display_bytes;
-use quorate_admin::upgrade::{CheckError, MatchedState, check_replica};
+use quorate_admin::upgrade::{CheckError, MatchedState, check_replica, describe_diverged};
 use quorate_client::ConnectError;
 use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, init_replica};
@@ -90,13 +90,14 @@ pub enum Command {
     /// Check that a replica computes the same state as the others, e.g. after its upgrade
     ///
     /// Sends requests that change no data, until the cluster reaches its next checkpoint. The check
-    /// succeeds if the replica has computed the state at that checkpoint itself, instead of
-    /// fetching it, and has not diverged from the other replicas. The command waits for up to five
-    /// minutes, unless you pass --timeout.
+    /// succeeds if the replica has fetched no state since its start, and has computed the same state
+    /// at that checkpoint as the others. All of them must confirm that, or f + 1 that run another
+    /// release. The command waits for up to five minutes, unless you pass --timeout.
     #[command(after_help = "Examples:
   quorate member verify 2
 
-Exits with 4 if the replica has diverged, or if the cluster is split.")]
+Exits with 4 if the replica has diverged, or if the cluster is split, and with 3 if the check is
+inconclusive.")]
     Verify {
         /// ID of the replica
         id: u16,
@@ -179,16 +180,13 @@ fn verify(globals: &Globals, replica: ReplicaId) -> Result<(), Failure> {
         Survey::new(globals.client_builder()?, STATUS_TIMEOUT).map_err(ConnectError::from)?;
     let matched = globals
         .with_client(async |client| Ok(check_replica(client, &survey, replica, timeout).await?))?;
-    let MatchedState { version, checkpoint, fetched_checkpoint, .. } = &matched;
+    let MatchedState { version, checkpoint, diverged, .. } = &matched;
     let version = display_bytes(version.as_bytes());
-    let mut text = format!(
+    let text = format!(
         "Replica {replica} (release {version}) has computed the same state as the others, at \
-         checkpoint {checkpoint}.\n"
+         checkpoint {checkpoint}.{}\n",
+        describe_diverged(diverged)
     );
-    if let Some(fetched) = fetched_checkpoint {
-        text +=
-            &format!("It fetched checkpoint {fetched}, and has executed only the later batches.\n");
-    }
     globals.output().print(&text, &matched)
 }
 
@@ -198,7 +196,10 @@ impl From<CheckError> for Failure {
             CheckError::Client(error) => error.into(),
             CheckError::NoMember(_) => Failure::usage(error),
             CheckError::OldRelease(_) => Failure::refused(error),
-            CheckError::Restarted(_) | CheckError::Timeout(_) => Failure::no_quorum(error),
+            CheckError::Restarted(_)
+            | CheckError::Timeout(_)
+            | CheckError::Fetched { .. }
+            | CheckError::Unconfirmed { .. } => Failure::no_quorum(error),
             CheckError::Diverged { .. } | CheckError::Split => Failure::not_verified(error),
         }
     }

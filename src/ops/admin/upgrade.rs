@@ -4,12 +4,16 @@
 //! nothing compares the results until the next checkpoint. A quiet cluster may not reach one for
 //! weeks. If all replicas were upgraded in that time, a faulty release could change results that
 //! have receipts, and nobody would notice. So we send requests until there is a checkpoint.
+//!
+//! A match with that checkpoint is not enough. The upgraded replicas and a hostile one can be a
+//! quorum, and outvote the last correct replica of the old release. So we also ask the others.
 
 use quorate_client::internal::{Survey, order_probe};
 use quorate_client::{Client, Error};
-use quorate_core::types::{ReplicaId, Seq};
+use quorate_core::types::{Committee, ReplicaId, Seq};
 use quorate_message::node_status::{NodeStatus, PeerStatus};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// The pause between two queries of a replica, while further requests would not help it.
@@ -19,14 +23,66 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// still silent after this much uptime is down or faulty, and we stop waiting for it.
 const MAX_REJOIN: Duration = Duration::from_secs(5);
 
-/// A stable checkpoint whose state the replica has computed itself.
+/// How long we wait for the other replicas to reach a checkpoint that the checked one has reached.
+const MAX_LAG: Duration = Duration::from_secs(10);
+
+const CHECK_BY_LEDGER: &str = "to compare the releases on a ledger instead, see docs/guides/upgrade.md#if-the-check-is-inconclusive";
+
+/// A stable checkpoint whose state the replica has computed itself, as have enough others.
 #[derive(PartialEq, Eq, Debug, Serialize)]
 pub struct MatchedState {
     pub replica: ReplicaId,
     pub version: String,
     pub checkpoint: u64,
-    /// The latest state that it has fetched since its start. It has executed only later batches.
-    pub fetched_checkpoint: Option<u64>,
+    /// The other replicas that report a divergence. Enough replicas contradict them.
+    pub diverged: Vec<ReplicaId>,
+}
+
+/// What another replica says about a checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Testimony {
+    Computed {
+        has_other_release: bool,
+    },
+    Diverged,
+    Fetched,
+    /// It does not answer, or has not reached the checkpoint.
+    Missing,
+}
+
+/// The testimonies of all other members.
+#[derive(Debug)]
+pub struct Witnesses(BTreeMap<ReplicaId, Testimony>);
+
+impl Witnesses {
+    /// Whether a correct replica of the old release, if there is any, has computed the same state.
+    /// That is certain if all replicas say so, or `f + 1` that run another release.
+    fn suffice(&self, committee: Committee) -> bool {
+        let of_other_release = self.with(Testimony::Computed { has_other_release: true }).len();
+        let of_same_release = self.with(Testimony::Computed { has_other_release: false }).len();
+        of_other_release >= committee.weak_quorum()
+            || of_other_release + of_same_release == self.0.len()
+    }
+
+    fn with(&self, testimony: Testimony) -> Vec<ReplicaId> {
+        self.0.iter().filter(|(_, given)| **given == testimony).map(|(id, _)| *id).collect()
+    }
+
+    /// Says why each of the others does not confirm the checkpoint.
+    fn describe_doubts(&self) -> String {
+        let doubts = self.0.iter().filter_map(|(id, testimony)| match testimony {
+            Testimony::Computed { .. } => None,
+            Testimony::Diverged => Some(format!("replica {id} reports a DIVERGENCE")),
+            Testimony::Fetched => Some(format!("replica {id} has only fetched that state")),
+            Testimony::Missing => Some(format!("replica {id} is down or behind")),
+        });
+        Vec::from_iter(doubts).join(", and ")
+    }
+}
+
+/// One sentence for each replica, each with a space before it.
+pub fn describe_diverged(others: &[ReplicaId]) -> String {
+    String::from_iter(others.iter().map(|id| format!(" Replica {id} reports a divergence.")))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -34,12 +90,27 @@ pub enum CheckError {
     #[error("replica {0} is not a member: see 'quorate member list'")]
     NoMember(ReplicaId),
     #[error(
-        "the state of replica {replica} differed from that of the others at checkpoint {seq}. \
+        "the state of replica {replica} differed from that of the others at checkpoint {seq}.{} \
          Upgrade no further replica, and go back to the previous release on this one. If the \
          difference is from an earlier incident, dismiss it first: see \
-         docs/guides/runbooks.md#diverged-replica"
+         docs/guides/runbooks.md#diverged-replica",
+        describe_diverged(others)
     )]
-    Diverged { replica: ReplicaId, seq: u64 },
+    Diverged { replica: ReplicaId, seq: u64, others: Vec<ReplicaId> },
+    #[error(
+        "replica {replica} has fetched the state of checkpoint {seq} instead of computing it, so \
+         it is unknown whether its release computes the same results.{} Upgrade no further replica \
+         yet; {CHECK_BY_LEDGER}",
+        describe_diverged(others)
+    )]
+    Fetched { replica: ReplicaId, seq: u64, others: Vec<ReplicaId> },
+    #[error(
+        "replica {replica} has computed the state that a quorum signed at checkpoint {seq}, but {}. \
+         So it is unknown whether that quorum has outvoted a correct replica of another release. \
+         Upgrade no further replica yet; {CHECK_BY_LEDGER}",
+        witnesses.describe_doubts()
+    )]
+    Unconfirmed { replica: ReplicaId, seq: u64, witnesses: Witnesses },
     #[error(
         "the replicas have computed different states, and none has a quorum. Restart no replica \
          before you have read docs/guides/runbooks.md#split-cluster"
@@ -65,7 +136,7 @@ pub enum CheckError {
 }
 
 /// Drives the cluster to a checkpoint that covers every batch so far, and waits until the replica
-/// has computed it. This relies on the replica's own report, so it is no defence against a liar.
+/// and enough others have computed it. This believes what the replica reports about itself.
 pub async fn check_replica(
     client: &Client,
     survey: &Survey,
@@ -73,12 +144,50 @@ pub async fn check_replica(
     timeout: Duration,
 ) -> Result<MatchedState, CheckError> {
     let deadline = Instant::now() + timeout;
+    let checked = reach_checkpoint(client, survey, replica, deadline).await?;
+    let checkpoint = checked.stable;
+    let deadline = deadline.min(Instant::now() + MAX_LAG);
+    loop {
+        let mut statuses = survey.statuses().await;
+        statuses.remove(&replica);
+        let testimonies = statuses.into_iter().map(|(id, status)| {
+            (id, status.map_or(Testimony::Missing, |other| testimony_of(&other, &checked)))
+        });
+        let witnesses = Witnesses(testimonies.collect());
+        let is_complete = witnesses.with(Testimony::Missing).is_empty();
+        let diverged = witnesses.with(Testimony::Diverged);
+
+        // A fetched state has replaced whatever the release had computed, and a hostile client can
+        // bring that about. The later checkpoint might then cover only our own empty requests. We
+        // still had to reach it, so that the operator can compare the releases on a ledger.
+        if let Some(seq) = checked.since_start.and_then(|since| since.fetched) {
+            return Err(CheckError::Fetched { replica, seq, others: diverged });
+        }
+        if witnesses.suffice(survey.epoch().committee()) {
+            return Ok(MatchedState { replica, version: checked.version, checkpoint, diverged });
+        }
+        if is_complete || Instant::now() >= deadline {
+            return Err(CheckError::Unconfirmed { replica, seq: checkpoint, witnesses });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the replica's status once it has computed a stable checkpoint after all earlier batches.
+async fn reach_checkpoint(
+    client: &Client,
+    survey: &Survey,
+    replica: ReplicaId,
+    deadline: Instant,
+) -> Result<NodeStatus, CheckError> {
     let mut first_seen: Option<Instant> = None;
     let mut status_at = async |executed: Seq| loop {
         let observed = first_seen.map(|seen| seen.elapsed()).unwrap_or_default();
-        let status = survey.statuses().await.remove(&replica);
-        if let Ok(status) = status.ok_or(CheckError::NoMember(replica))? {
-            require_sound(&status, replica)?;
+        let mut statuses = survey.statuses().await;
+        if let Ok(status) = statuses.remove(&replica).ok_or(CheckError::NoMember(replica))? {
+            statuses
+                .retain(|_, other| other.as_ref().is_ok_and(|other| divergence(other).is_some()));
+            require_sound(&status, replica, statuses.into_keys().collect())?;
             require_uptime(&status, replica, observed)?;
             if has_rejoined(&status) && status.executed >= executed.0 {
                 first_seen.get_or_insert_with(Instant::now);
@@ -95,15 +204,14 @@ pub async fn check_replica(
     // we want to compare. So we send no request until the replica has rejoined the others, and let
     // it catch up before the request that completes the checkpoint.
     status_at(Seq::GENESIS).await?;
-    let first = order_probe(client).await?;
-    let mut latest = first;
+    let mut latest = order_probe(client).await?;
+    let goal = survey.epoch().checkpoint_from(latest);
     while Instant::now() < deadline {
+        // A checkpoint becomes stable at a replica only if its own state has the certified digest.
         let status = status_at(latest).await?;
-        if let Some(matched) = find_match(&status, replica, first) {
-            return Ok(matched);
+        if status.stable >= goal.0 && !status.diverged {
+            return Ok(status);
         }
-        let fetched = status.since_start.and_then(|since| since.fetched).unwrap_or(0);
-        let goal = survey.epoch().checkpoint_from(first.max(Seq(fetched.min(latest.0)).next()));
         if latest >= goal {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
@@ -125,11 +233,22 @@ fn has_rejoined(status: &NodeStatus) -> bool {
     status.is_voting() && (has_had_time || status.peers.iter().all(is_level))
 }
 
-fn require_sound(status: &NodeStatus, replica: ReplicaId) -> Result<(), CheckError> {
-    let since_start = status.since_start.ok_or(CheckError::OldRelease(replica))?;
-    // A restart must not hide a divergence, and neither must its dismissal.
-    if let Some(seq) = since_start.diverged_at.or(status.diverged_at) {
-        return Err(CheckError::Diverged { replica, seq });
+/// A restart must not hide a divergence, and neither must its dismissal.
+fn divergence(status: &NodeStatus) -> Option<u64> {
+    status.since_start.and_then(|since| since.diverged_at).or(status.diverged_at)
+}
+
+/// `others` are the other replicas that report a divergence.
+fn require_sound(
+    status: &NodeStatus,
+    replica: ReplicaId,
+    others: Vec<ReplicaId>,
+) -> Result<(), CheckError> {
+    if status.since_start.is_none() {
+        return Err(CheckError::OldRelease(replica));
+    }
+    if let Some(seq) = divergence(status) {
+        return Err(CheckError::Diverged { replica, seq, others });
     }
     if status.split.is_some() {
         return Err(CheckError::Split);
@@ -150,18 +269,20 @@ fn require_uptime(
     Ok(())
 }
 
-/// None if the replica has not computed a stable checkpoint at or after `first` yet.
-fn find_match(status: &NodeStatus, replica: ReplicaId, first: Seq) -> Option<MatchedState> {
-    let fetched = status.since_start?.fetched;
-    // A checkpoint becomes stable at a replica only if its own state has the certified digest.
-    let is_computed = fetched.is_none_or(|fetched| fetched < status.stable);
-    let has_matched = is_computed && status.stable >= first.0 && !status.diverged;
-    has_matched.then(|| MatchedState {
-        replica,
-        version: status.version.clone(),
-        checkpoint: status.stable,
-        fetched_checkpoint: fetched,
-    })
+/// What another replica says about the stable checkpoint of the checked one.
+fn testimony_of(other: &NodeStatus, checked: &NodeStatus) -> Testimony {
+    // Unlike the checked replica, this one may have run for months. So we go by the record that its
+    // operator can dismiss.
+    if other.diverged || other.diverged_at.is_some() {
+        return Testimony::Diverged;
+    }
+    match other.since_start {
+        Some(since) if since.fetched >= Some(checked.stable) => Testimony::Fetched,
+        Some(_) if other.stable >= checked.stable => {
+            Testimony::Computed { has_other_release: other.version != checked.version }
+        }
+        Some(_) | None => Testimony::Missing,
+    }
 }
 
 #[cfg(test)]
@@ -170,22 +291,31 @@ mod tests {
     use quorate_message::node_status::status_with;
     use serde_json::{Value, json};
 
-    fn judged(fields: Value) -> Result<Option<u64>, CheckError> {
-        let status = status_with(0, &fields);
-        require_sound(&status, ReplicaId(0))?;
-        Ok(find_match(&status, ReplicaId(0), Seq(130)).map(|matched| matched.checkpoint))
+    fn judged(fields: Value) -> Result<(), CheckError> {
+        require_sound(&status_with(0, &fields), ReplicaId(0), Vec::new())
     }
 
     #[test]
-    fn only_a_later_checkpoint_that_the_replica_has_computed_counts() {
-        for (stable, fetched, expected) in [
-            (128, None, None),
-            (256, None, Some(256)),
-            (256, Some(256), None),
-            (384, Some(256), Some(384)),
+    fn one_hostile_replica_cannot_stand_in_for_the_old_release() {
+        let checked = status_with(0, &json!({ "version": "new", "stable": 256 }));
+        let computed = |version| json!({ "version": version, "stable": 256, "since_start": {} });
+        let diverged = json!({ "stable": 256, "since_start": {}, "diverged_at": 256 });
+        let fetched = json!({ "stable": 384, "since_start": { "fetched": 256 } });
+        let behind = json!({ "stable": 128, "since_start": {} });
+        for (second, third, expected) in [
+            (computed("new"), computed("new"), true),
+            (computed("old"), diverged.clone(), true),
+            (computed("new"), diverged, false),
+            (computed("new"), fetched, false),
+            (computed("new"), behind, false),
         ] {
-            let fields = json!({ "stable": stable, "since_start": { "fetched": fetched } });
-            assert_eq!(judged(fields).expect("no failure"), expected);
+            let others = (1..).zip([computed("old"), second, third]);
+            let testimonies = others.map(|(id, fields)| {
+                (ReplicaId(id), testimony_of(&status_with(id, &fields), &checked))
+            });
+            let witnesses = Witnesses(testimonies.collect());
+            let committee = Committee::new(4).expect("a valid size");
+            assert_eq!(witnesses.suffice(committee), expected, "{witnesses:?}");
         }
     }
 

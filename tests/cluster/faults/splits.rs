@@ -62,8 +62,51 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     })
     .await;
     old.expect(4, "member verify 3");
-    old.expect(0, "member verify 2");
+    assert!(old.expect(3, "member verify 2").contains("replica 3 reports a DIVERGENCE"));
     old.expect(2, "member verify 9");
+}
+
+/// While a replica of a busy cluster restarts, the others move on. It then fetches a state over
+/// whatever it has computed. A hostile client can bring that about on purpose.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_of_a_replica_that_has_fetched_a_state_is_left_to_the_ledger() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let mut old = start_processes(&cluster, &[0, 1, 2, 3]);
+    let client = cluster.client(1).await;
+    for is_disputed in [false, true] {
+        old.kill(3);
+        if is_disputed {
+            old.expect(0, "policy set names/ write-once --admin-key keys/admin-0.key");
+        }
+        for _ in 0..2 * frequent_checkpoints().window {
+            client.put("busy", "cluster").await.expect("three replicas run");
+        }
+        let mut new = start_new_release(&cluster, &[3]);
+
+        assert!(old.expect(3, "member verify 3").contains("it is unknown whether its release"));
+
+        // These are the steps of the guide.
+        old.expect(0, "ledger follow check --once");
+        assert_eq!(
+            run_new_release(&cluster, "ledger verify check --require-from 1"),
+            if is_disputed { 4 } else { 0 }
+        );
+        new.kill(3);
+        old.start(3).expect("the replica starts");
+    }
+}
+
+/// Two upgraded replicas and a hostile one, which switches to their release, are a quorum.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_does_not_succeed_by_outvoting_the_old_release() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    let old = start_processes(&cluster, &[1]);
+    let new = start_new_release(&cluster, &[0, 2, 3]);
+    new.expect(0, "policy set names/ write-once --admin-key keys/admin-0.key");
+
+    assert!(new.expect(3, "member verify 2").contains("replica 1 reports a DIVERGENCE"));
+
+    old.expect(4, "ledger follow check --once");
 }
 
 /// `repair` gets the processes of the old release, 0 and 1, and those of the new one, 2 and 3.
@@ -116,6 +159,14 @@ fn assert_split_is_named(processes: &ReplicaProcesses) {
 
     let (_, metrics) = admin::get(processes.admin(0), "/metrics").expect("the replica runs");
     assert!(metrics.contains("quorate_is_split 1"), "{metrics}");
+}
+
+/// Returns the exit code of a command that the program of [`start_new_release`] runs.
+fn run_new_release(cluster: &Cluster, line: &str) -> i32 {
+    let mut command = Command::new(cluster.layout.directory.join("quorate-new"));
+    command.current_dir(&cluster.layout.directory).args(line.split_whitespace());
+    let output = command.args(["--config", "config/client-0.toml"]).output();
+    output.expect("the binary starts").status.code().expect("it exits by itself")
 }
 
 /// Starts replicas from a copy of the binary in which one letter of a key differs.
