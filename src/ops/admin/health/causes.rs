@@ -298,8 +298,9 @@ impl HealthCause {
                 replicas.names(holders.iter().copied())
             ),
             HealthCause::TimeoutGrown { ms } => format!(
-                "several views ended without progress, so the view-change timeout has grown: if \
-                 that recurs without an outage, set view_change_timeout to {} on all replicas",
+                "several views ended without progress, so the view-change timeout has grown to {}: \
+                 an outage, slow links or a hostile party can cause that, and it shrinks again by \
+                 itself",
                 Span::milliseconds(*ms)
             ),
             HealthCause::Waiting(awaited) => format!("the cluster is waiting for {awaited}"),

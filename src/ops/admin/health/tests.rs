@@ -388,9 +388,10 @@ fn table_has_only_waits_that_a_correct_replica_reports() {
 }
 
 #[test]
-fn grown_timeout_names_the_setting_to_raise() {
+fn grown_timeout_is_reported_without_advice_to_keep_it() {
     let health = health(all(json!({ "has_timeout_grown": true })));
-    assert!(health.causes[0].describe(&health.replicas).contains("view_change_timeout to 2s"));
+    let text = health.causes[0].describe(&health.replicas);
+    assert!(text.contains("has grown to 2s") && !text.contains("view_change_timeout"), "{text}");
 }
 
 #[test]
