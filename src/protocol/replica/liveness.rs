@@ -7,6 +7,8 @@
 use crate::observation::observe;
 use crate::watchdog::next_view;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
+#[cfg(feature = "testing")]
+use quorate_core::types::Span;
 use quorate_core::types::{Instant, ReplicaId, View};
 use quorate_message::batch::ItemKey;
 use quorate_message::{BatchItem, Evidence, Fetch, Offer, PeerMessage, Reject, Verified};
@@ -232,5 +234,14 @@ impl Replica {
     #[cfg(feature = "testing")]
     pub fn tolerate_faulty_primaries(&mut self) {
         self.watchdog.accusations.tolerate_faulty_primaries();
+    }
+
+    /// Sets the times that adapt to slow links, as far as their ceilings allow.
+    ///
+    /// Tests of the worst case use this to give a hostile party what it would otherwise have to earn.
+    #[cfg(feature = "testing")]
+    pub fn assume_slow_links(&mut self, timeout: Span, response_time: Span) {
+        self.watchdog.timeouts.assume_grown(timeout);
+        self.sync.sources.assume_slow(response_time, self.now.instant);
     }
 }

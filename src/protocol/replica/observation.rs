@@ -38,7 +38,6 @@ pub(crate) struct Observation<'a> {
     /// others with commit certificates.
     pub(crate) provable_through: Seq,
     pub(crate) window_end: Seq,
-    pub(crate) view_change_timeout: Span,
     /// Since when a read has been waiting for a batch to be executed, if any read is waiting.
     pub(crate) read_blocked_since: Option<Instant>,
     pub(crate) settings: &'a ReplicaSettings,
@@ -68,7 +67,7 @@ impl<'a> Observation<'a> {
 
     /// Returns how long it takes to send this many bytes to all other members over the slowest
     /// supported network. Returns `None` if that is at most a quarter of the configured view-change
-    /// timeout, and thus too short to delay a view change (TR-6, TR-8).
+    /// timeout, and thus too short to delay a view change (TR-8).
     pub(crate) fn long_broadcast(&self, bytes: usize) -> Option<Span> {
         let time = transfer_time(bytes as u64).times(self.epoch.committee().size() as u64 - 1);
         (time > self.settings.view_change_timeout.halved().halved()).then_some(time)
@@ -267,7 +266,6 @@ macro_rules! observe {
             executed: $replica.executed(),
             provable_through: $replica.provable_through(),
             window_end: $replica.agreement.window_end(),
-            view_change_timeout: $replica.view_change_timeout(),
             read_blocked_since: $replica.reads.blocked_since($replica.executed()),
             settings: &$replica.settings,
             epoch: &$replica.epoch,

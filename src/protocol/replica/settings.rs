@@ -3,8 +3,20 @@
 //! Safety does not depend on them, and they may differ between replicas. For progress, the time
 //! limits of all replicas should be of the same order of magnitude.
 
+use crate::sync::sources::KINDS;
 use quorate_core::types::Span;
-use quorate_message::ActiveEpoch;
+use quorate_message::transport::transfer_time;
+use quorate_message::{ActiveEpoch, Parameters};
+
+/// The deadline (how long a request may wait before we call for a new primary), as a multiple of
+/// the view-change timeout (VC-2).
+pub(crate) const DEADLINE_TIMEOUTS: u64 = 4;
+
+/// Clusters that would need a higher ceiling by their size must have faster links.
+const HIGHEST_DEFAULT_CEILING: Span = Span::seconds(20);
+
+/// With its default settings, a client turns from the primary to the backups within this time.
+const CLIENT_RETRY: Span = Span::milliseconds(500);
 
 /// The settings of one replica. All times are measured by its own clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -12,9 +24,10 @@ pub struct ReplicaSettings {
     /// Initial view-change timeout (VC-8). A primary is replaced if it is silent for that long, or
     /// makes a request or proposal wait for four times as long.
     pub view_change_timeout: Span,
-    /// Maximum view-change timeout. It must exceed the slowest view change that may occur,
-    /// including the fetch of missing batches.
-    pub max_view_change_timeout: Span,
+    /// The ceiling of the view-change timeout, and so of all waits that a hostile party can cause.
+    /// None for the lowest one with which the cluster still works on slow links: see
+    /// [`ReplicaSettings::max_timeout`].
+    pub max_view_change_timeout: Option<Span>,
     /// Maximum term of a primary: the time under load after which it is routinely replaced by the
     /// next one (VC-20). A term lasts at least four view-change timeouts, even if this setting is
     /// lower.
@@ -66,10 +79,35 @@ pub struct ReplicaSettings {
 }
 
 impl ReplicaSettings {
+    /// The ceiling of the view-change timeout. The specification calls it `M` (VC-8).
+    ///
+    /// A request that cannot reach all backups within one deadline would end every view, for ever.
+    /// So by default, the longest deadline is the time that we allow the largest request on the
+    /// slowest supported link.
+    pub fn max_timeout(&self, epoch: &ActiveEpoch) -> Span {
+        // Even a cluster that allows only small requests needs this time for its view changes.
+        let largest = epoch.parameters.bundle_bytes.max(Parameters::default().bundle_bytes);
+        let to_all_backups = transfer_time(largest).times(epoch.committee().size() as u64 - 1);
+        let for_slow_links =
+            Span(to_all_backups.0 / DEADLINE_TIMEOUTS).min(HIGHEST_DEFAULT_CEILING);
+        self.max_view_change_timeout.unwrap_or(for_slow_links).max(self.view_change_timeout)
+    }
+
     /// The most by which the timeout of a fetch is extended while data keeps arriving. The
     /// specification calls this `E` (TR-3).
     pub fn max_extension(&self, epoch: &ActiveEpoch) -> Span {
-        epoch.max_extension().min(self.max_view_change_timeout)
+        epoch.max_extension().min(self.max_timeout(epoch).times(DEADLINE_TIMEOUTS))
+    }
+
+    /// The longest that `f` hostile parties can make a write wait on fast links, if all correct
+    /// replicas have these settings. `docs/spec/worst-case.md` derives each part.
+    pub fn worst_case_wait(&self, epoch: &ActiveEpoch) -> Span {
+        let faults = epoch.committee().faults() as u64;
+        let deadlines = self.max_timeout(epoch).times(DEADLINE_TIMEOUTS * (faults + 1));
+        let held_fetches = self.fetch_timeout.times(2 * KINDS.len() as u64 * faults);
+        let catching_up = self.view_change_timeout.plus(held_fetches);
+        let missing_batch = self.view_change_timeout.halved();
+        CLIENT_RETRY.plus(deadlines).plus(catching_up.times(faults)).plus(missing_batch)
     }
 }
 
@@ -77,7 +115,7 @@ impl Default for ReplicaSettings {
     fn default() -> ReplicaSettings {
         ReplicaSettings {
             view_change_timeout: Span::milliseconds(1_000),
-            max_view_change_timeout: Span::seconds(20),
+            max_view_change_timeout: None,
             term: Span::seconds(60),
             decline_turn: false,
             status_interval: Span::milliseconds(200),

@@ -82,6 +82,11 @@ impl Replica {
         self.view_change_timeout() > self.settings.view_change_timeout
     }
 
+    /// The longest that hostile parties can make a write wait, if all replicas have our settings.
+    pub fn worst_case_wait(&self) -> Span {
+        self.settings.worst_case_wait(&self.epoch)
+    }
+
     /// The time after which the current primary is routinely replaced (its term), and how much of
     /// that time it has used (VC-20).
     pub fn term(&self) -> (Span, Span) {

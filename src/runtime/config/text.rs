@@ -48,6 +48,23 @@ impl<'de> Deserialize<'de> for RawSpan {
     }
 }
 
+/// A duration whose default is not known yet when the file is read.
+#[derive(Clone, Copy, Debug, serde::Deserialize)]
+#[serde(transparent)]
+pub struct RawOptionalSpan(Option<RawSpan>);
+
+impl From<Option<Span>> for RawOptionalSpan {
+    fn from(span: Option<Span>) -> RawOptionalSpan {
+        RawOptionalSpan(span.map(RawSpan))
+    }
+}
+
+impl From<RawOptionalSpan> for Option<Span> {
+    fn from(time: RawOptionalSpan) -> Option<Span> {
+        time.0.map(Span::from)
+    }
+}
+
 /// A size in a file: a number of bytes, or a text such as `"4GiB"`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RawSize(u64);

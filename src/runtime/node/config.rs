@@ -2,7 +2,7 @@
 
 use quorate_config::keys::{KeyError, KeyFiles, ReplicaKeys};
 use quorate_config::parse::{ConfigKind, parse};
-use quorate_config::text::{RawSize, RawSpan, table};
+use quorate_config::text::{RawOptionalSpan, RawSize, RawSpan, table};
 use quorate_config::{
     AddressTable, ClusterFile, ConfigError, ServiceDirectories, beside, read, wrong,
 };
@@ -168,7 +168,7 @@ table!(RawLog of LogSettings { format: LogFormat, level: String });
 
 table!(RawSettings of ReplicaSettings {
     view_change_timeout: RawSpan > 0,
-    max_view_change_timeout: RawSpan,
+    max_view_change_timeout: RawOptionalSpan,
     term: RawSpan > 0,
     decline_turn: bool,
     fetch_timeout: RawSpan > 0,
@@ -267,7 +267,7 @@ impl ReplicaConfig {
         self.log.filter()?;
         self.require_separate_data()?;
         let settings = &self.settings;
-        if settings.max_view_change_timeout < settings.view_change_timeout {
+        if settings.max_view_change_timeout.is_some_and(|max| max < settings.view_change_timeout) {
             let what = "settings.max_view_change_timeout must not be less than \
                         settings.view_change_timeout";
             return Err(what.into());

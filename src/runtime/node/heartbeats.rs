@@ -4,7 +4,7 @@
 //! latest result.
 
 use quorate_core::sync::Mutex;
-use quorate_core::types::{Committee, ReplicaId};
+use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_core::wire::Priority;
 use quorate_message::node_status::{NodeStatus, PeerStatus, RunState};
 use quorate_net::Outbox;
@@ -31,11 +31,14 @@ impl Heartbeats {
         Heartbeats { settings, latest: Mutex::new((ReplicaStanding::NotVoting, Instant::now())) }
     }
 
-    /// Derives the standing from a new status.
-    pub(super) fn assess(&self, status: &NodeStatus, members: Committee) {
+    /// Derives the standing from a new status. `worst_case` is the longest wait that hostile parties
+    /// can cause.
+    pub(super) fn assess(&self, status: &NodeStatus, members: Committee, worst_case: Span) {
         let standing = if status.run_state != RunState::Running || !status.is_voting() {
             ReplicaStanding::NotVoting
-        } else if self.hears_quorum(status, members) && !self.has_waited_too_long(status, members) {
+        } else if self.hears_quorum(status, members)
+            && !self.has_waited_too_long(status, worst_case)
+        {
             ReplicaStanding::Serving
         } else {
             ReplicaStanding::Stuck
@@ -71,14 +74,11 @@ impl Heartbeats {
     }
 
     /// A faulty peer can be heard and never vote, and so hide that too few replicas are left. Only
-    /// time tells that from view changes: one of `f + 1` primaries is correct, and each may
-    /// stall for two timeouts (VC-8).
-    fn has_waited_too_long(&self, status: &NodeStatus, members: Committee) -> bool {
-        let primaries = members.weak_quorum() as u64;
-        let explained = self.settings.max_view_change_timeout.times(2 * primaries);
+    /// time tells that from view changes, which end within the worst case.
+    fn has_waited_too_long(&self, status: &NodeStatus, worst_case: Span) -> bool {
         // A primary may also hold back a waiting request for a moment (SC-4), however short the
         // timeouts are.
-        let explained = self.max_silence().max(explained.into());
+        let explained = self.max_silence().max(worst_case.into());
         Duration::from_millis(status.no_progress_ms) > explained
     }
 }
@@ -86,13 +86,13 @@ impl Heartbeats {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::types::Span;
     use quorate_message::node_status::status_with;
     use serde_json::{Value, json};
 
     fn assessed(settings: ReplicaSettings, fields: &Value) -> Heartbeats {
         let heartbeats = Heartbeats::new(settings);
-        heartbeats.assess(&status_with(0, fields), Committee::new(4).expect("a valid size"));
+        let members = Committee::new(4).expect("a valid size");
+        heartbeats.assess(&status_with(0, fields), members, Span::seconds(30));
         heartbeats
     }
 
@@ -122,10 +122,8 @@ mod tests {
             standing(settings, &json!({ "active": false, "no_progress_ms": seconds * 1_000 }))
         };
         let usual = ReplicaSettings::default();
-        assert_eq!(waiting(usual, 80), ReplicaStanding::Serving);
-        assert_eq!(waiting(usual, 81), ReplicaStanding::Stuck);
-        let patient = ReplicaSettings { max_view_change_timeout: Span::seconds(300), ..usual };
-        assert_eq!(waiting(patient, 1_000), ReplicaStanding::Serving);
+        assert_eq!(waiting(usual, 30), ReplicaStanding::Serving);
+        assert_eq!(waiting(usual, 31), ReplicaStanding::Stuck);
     }
 
     #[test]

@@ -313,7 +313,7 @@ impl NodeHost {
         self.monitor.report_split(replica.split().as_ref());
         self.monitor.record_progress(now.instant, &status);
         self.monitor.report_foreign_key(&status);
-        self.heartbeats.assess(&status, replica.epoch().committee());
+        self.heartbeats.assess(&status, replica.epoch().committee(), replica.worst_case_wait());
         self.published.set_status(status);
     }
 }

@@ -6,7 +6,7 @@ use crate::interceptor::Interceptor;
 use quorate_config::{InitOptions, Ports, ports};
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{
-    ClientId, Epoch, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, View,
+    ClientId, Epoch, ProcessId, ReplicaId, RequestNumber, Seq, SessionId, Span, View,
 };
 use quorate_core::wire::Blob;
 use quorate_message::{
@@ -69,7 +69,7 @@ async fn decide_in_one_step() -> Vec<Record> {
     let mut config = configs.remove(1);
     config.storage.segment_bytes = 1 << 16;
     // The proposal may be old when a slow machine handles it (NC-6).
-    config.settings.view_change_timeout = config.settings.max_view_change_timeout;
+    config.settings.view_change_timeout = Span::seconds(20);
     let data = config.data.clone();
     let cluster = config.directory.cluster();
     let (tap, mut sent) = mpsc::unbounded_channel();

@@ -49,6 +49,9 @@ pub struct Options {
     /// Replaces all faults by `f` hostile parties, with the default settings. Some seeds do so
     /// anyway.
     pub hostile_party: bool,
+    /// Gives those parties grown timeouts and outages, and enforces the worst case instead of the
+    /// usual wait. Some seeds do so anyway.
+    pub worst_case: bool,
     /// Replaces all faults by several terms of 10 or 16 replicas on slow links, with the default
     /// settings. Some seeds do so anyway.
     pub large_cluster: bool,

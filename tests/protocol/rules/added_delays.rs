@@ -8,8 +8,8 @@
 //! 3. The hostile replicas hold the victim's fetches of decisions, and then of the state (TR-3).
 //! 4. The primary shows the victim the decision of a batch that it has withheld. The victim waits
 //!    for the primary's copy, and then asks the hostile replicas, which hold that fetch, too.
-//! 5. The last hostile primary signs a later checkpoint after all. The view then changes while only
-//!    the victim has the certificates below that checkpoint, so the new primary waits (TR-6).
+//! 5. The last hostile primary signs a later checkpoint after all, and falls silent. The view
+//!    then changes while the victim still lacks that batch.
 //!
 //! No rule prevents this attack. To see the times, run:
 //!
@@ -240,21 +240,21 @@ fn wait_under_attack(size: u16, parameters: Parameters) -> Span {
     wait
 }
 
-/// TR-3, TR-6
+/// TR-3
 #[test]
 #[ignore = "slow without optimization"]
-fn one_party_of_four_delays_a_put_by_at_most_ten_seconds() {
+fn one_party_of_four_delays_a_put_by_at_most_eight_seconds() {
     let wait = wait_under_attack(4, Parameters::default());
-    assert!(wait <= Span::milliseconds(9_500));
-    assert!(wait > Span::milliseconds(8_300), "a step of the attack has lost its effect");
+    assert!(wait <= Span::milliseconds(7_900));
+    assert!(wait > Span::milliseconds(7_000), "a step of the attack has lost its effect");
 }
 
-/// TR-3, TR-6: a quarter of the default window saves CPU time, and is still large enough for step 5.
+/// TR-3: a quarter of the default window saves CPU time.
 #[test]
 #[ignore = "slow without optimization"]
-fn two_parties_of_seven_delay_a_put_by_at_most_twenty_seconds() {
+fn two_parties_of_seven_delay_a_put_by_at_most_nineteen_seconds() {
     let parameters = Parameters { checkpoint_interval: 32, window: 128, ..Parameters::default() };
     let wait = wait_under_attack(7, parameters);
-    assert!(wait <= Span::milliseconds(19_500));
-    assert!(wait > Span::milliseconds(18_900), "a step of the attack has lost its effect");
+    assert!(wait <= Span::milliseconds(18_500));
+    assert!(wait > Span::milliseconds(17_300), "a step of the attack has lost its effect");
 }

@@ -150,3 +150,43 @@ fn one_party_cannot_hold_one_victim_after_the_other() {
 fn two_parties_of_seven_cannot_stop_writes_by_holding_fetches() {
     assert_short_stalls(7, &[ReplicaId(6)]);
 }
+
+/// Interrupts the links of replica 1 just when the victim asks it for a proposal, which a faulty
+/// primary can keep its victim doing throughout its term. The answer arrives late, but is not lost.
+fn interrupt_replica_1(scene: &mut Scene<HeldFetches>, pause: Span) {
+    scene.put(HONEST_CLIENT);
+    let world = &mut scene.world;
+    let mut late = Vec::new();
+    let mut ends_at = None;
+    while ends_at.is_none_or(|end| world.now < end) {
+        world.deliver_all();
+        let on_the_way = std::mem::take(&mut world.held);
+        world.pass(LATENCY);
+        for flight in on_the_way {
+            match (flight.from, flight.to, &flight.message) {
+                (R0, R3, PeerMessage::Propose(..)) if ends_at.is_none() => continue,
+                (R3, R1, PeerMessage::Fetch(_)) => _ = ends_at.get_or_insert(world.now.plus(pause)),
+                _ => {}
+            }
+            if ends_at.is_some() && [flight.from, flight.to].contains(&R1) {
+                late.push(flight);
+            } else {
+                world.arrive(flight);
+            }
+        }
+    }
+    late.into_iter().for_each(|flight| world.arrive(flight));
+}
+
+/// TR-3
+#[test]
+fn one_late_answer_does_not_make_a_fast_link_pass_for_a_slow_one() {
+    let mut scene = Scene::new(4, Parameters::default(), ReplicaSettings::default());
+    scene.pass(Span::seconds(1));
+    interrupt_replica_1(&mut scene, Span::seconds(6));
+    scene.pass(Span::seconds(5));
+
+    let wait = scene.stall(R3);
+
+    assert!(wait <= LONGEST_WAIT, "{wait}");
+}

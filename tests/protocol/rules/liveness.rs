@@ -260,8 +260,10 @@ fn requests_that_a_replica_relays_to_backups_start_no_timer() {
 
 #[test]
 fn undecided_batches_of_old_views_are_deleted() {
-    let settings =
-        ReplicaSettings { max_view_change_timeout: Span::seconds(4), ..ReplicaSettings::default() };
+    let settings = ReplicaSettings {
+        max_view_change_timeout: Some(Span::seconds(4)),
+        ..ReplicaSettings::default()
+    };
     let mut world = World::with(4, parameters(), settings);
     world.lose(|flight| matches!(flight.message, PeerMessage::Prepare(_)));
     world.submit_to_all(&world.write(0, 1));

@@ -228,7 +228,7 @@ fn settings() -> ReplicaSettings {
     ReplicaSettings {
         shared_checks_min_requests: 1,
         view_change_timeout: Span::seconds(60),
-        max_view_change_timeout: Span::seconds(60),
+        max_view_change_timeout: Some(Span::seconds(60)),
         ..ReplicaSettings::default()
     }
 }

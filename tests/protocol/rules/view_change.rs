@@ -7,7 +7,7 @@ use quorate_message::{
     Batch, Evidence, Fetch, PeerMessage, PreparedCertificate, Reject, Signed, SignedVote,
     SlotStatus, StatusMessage, ViewChange,
 };
-use quorate_replica::{Input, Notice, Record, ReplicaSettings, To, ViewChangeReason};
+use quorate_replica::{Notice, Record, ReplicaSettings, To, ViewChangeReason};
 use world::parameters;
 use world::solo::{Behind, Out, Solo};
 
@@ -512,10 +512,8 @@ fn new_primary_leaves_out_view_change_with_unavailable_batch() {
     let incomplete = solo.view_change_with(ReplicaId(0), 1, None, vec![withheld]);
     let mut out = solo.peer(0, PeerMessage::ViewChange(incomplete));
     out.extend(solo.view_change_from(2, 1));
-
-    // A smaller view-change would take its place at once.
-    let equally_large = solo.view_change_with(3, 1, None, vec![solo.any_prepared(0, 2, NULL)]);
-    out.extend(solo.peer(3, PeerMessage::ViewChange(equally_large)));
+    let spare = solo.view_change_with(3, 1, None, vec![solo.any_prepared(0, 2, NULL)]);
+    out.extend(solo.peer(3, PeerMessage::ViewChange(spare)));
     assert!(out.new_views().is_empty());
     assert!(!out.fetches().is_empty(), "it tries to fetch the batch first");
     let out = solo.pass(Span::milliseconds(900));
@@ -544,35 +542,11 @@ fn primary_with_large_view_changes(large: &[u16]) -> (Solo, Out) {
     (solo, out)
 }
 
-/// TR-6
+/// VC-10
 #[test]
-fn new_primary_waits_for_a_view_change_that_replaces_a_large_one() {
-    let (mut solo, out) = primary_with_large_view_changes(&[0]);
-    assert!(out.new_views().is_empty());
-
-    let out = solo.view_change_from(3, 1);
-
-    assert_eq!(senders(&out.new_views()[0].body.view_changes), [1, 2, 3]);
-}
-
-/// TR-6
-#[test]
-fn new_primary_takes_a_large_view_change_if_no_other_comes() {
-    let (mut silent, _) = primary_with_large_view_changes(&[0]);
-    assert!(silent.pass(SHORT_TIMEOUT).new_views().is_empty());
-    assert_eq!(silent.pass(SHORT_TIMEOUT.times(2)).new_views().len(), 1);
-
-    let (mut crashed, _) = primary_with_large_view_changes(&[0]);
-    let mut out = crashed.input(Input::Disconnected(ReplicaId(3)));
-    out.extend(crashed.tick());
-    assert_eq!(out.new_views().len(), 1);
-}
-
-/// TR-6
-#[test]
-fn new_primary_does_not_wait_because_of_certificates_that_a_correct_replica_has() {
-    let (_, out) = primary_with_large_view_changes(&[0, 2]);
-    assert_eq!(out.new_views().len(), 1);
+fn new_primary_does_not_wait_for_a_smaller_view_change() {
+    let (_, out) = primary_with_large_view_changes(&[0]);
+    assert_eq!(senders(&out.new_views()[0].body.view_changes), [0, 1, 2]);
 }
 
 /// A replica that has left for view 1 with 20 certificates. Three copies of them take 29 ms.

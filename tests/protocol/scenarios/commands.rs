@@ -380,7 +380,7 @@ impl Scenario {
                 "pipeline" => settings.pipeline = number(),
                 "shared-checks" => settings.shared_checks_min_requests = number() as usize,
                 "timeout" => settings.view_change_timeout = span(value),
-                "max-timeout" => settings.max_view_change_timeout = span(value),
+                "max-timeout" => settings.max_view_change_timeout = Some(span(value)),
                 other => panic!("unknown option of cluster: {other}"),
             }
         }

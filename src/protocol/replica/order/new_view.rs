@@ -2,10 +2,8 @@
 //! view makes progress (VC-10).
 
 use crate::Replica;
-use crate::observation::observe;
 use crate::sync::fetches::Whereabouts;
 use quorate_core::types::{Digest, ReplicaId, Seq};
-use quorate_core::wire;
 use quorate_message::{NewView, PrePrepare, Signed, Verified, ViewChange, new_view};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +35,7 @@ impl Replica {
     fn choose_view_changes(&mut self, mut candidates: Candidates) -> Option<Vec<Candidate>> {
         let quorum = self.epoch.committee().quorum();
         while candidates.len() >= quorum {
-            let picked = self.pick_small_quorum(&candidates)?;
+            let picked = self.pick_quorum(&candidates)?;
             let missing = missing_batches(self.epoch.start(), &picked, |seq, digest| {
                 seq > self.executed() && !self.batches.has(digest)
             });
@@ -69,56 +67,24 @@ impl Replica {
         None
     }
 
-    /// Picks a quorum of view-changes that keeps the new-view small. Certificates that only a few
-    /// replicas report can make the new-view much larger. If the best quorum so far has that
-    /// problem, and there is still time to wait for other view-changes, this returns `None`.
-    ///
-    /// Correct replicas have certificates for nearly the same proposals, and a new-view is packed
-    /// so that the signatures they share are sent only once (TR-6). But a faulty replica can be the
-    /// first to send a view-change, and fill it with a whole window of old certificates that nobody
-    /// else reports. Including that view-change would make the new-view very slow to send on a slow
-    /// link, and every correct primary would be replaced before its new-view arrived.
-    fn pick_small_quorum(&self, candidates: &Candidates) -> Option<Vec<Candidate>> {
-        let committee = self.epoch.committee();
+    /// Our own view-change, and those of the lowest ids that complete a quorum.
+    fn pick_quorum(&self, candidates: &Candidates) -> Option<Vec<Candidate>> {
         let own = candidates.get(&self.id)?;
-        let rare = RareProposals::among(candidates, committee.weak_quorum());
-
-        let mut picked =
-            Vec::from_iter(candidates.values().filter(|other| other.body.by != self.id));
-        picked.sort_by_cached_key(|candidate| rare.bytes_in(&[candidate]));
-        picked.truncate(committee.quorum() - 1);
-
-        let is_much_larger = observe!(self).long_broadcast(rare.bytes_in(&picked)).is_some();
-        if is_much_larger && self.may_wait_for_view_changes() {
-            return None;
-        }
-        picked.push(own);
+        let others = candidates.values().filter(|other| other.body.by != self.id);
+        let mut picked = Vec::from_iter(others.take(self.epoch.committee().quorum() - 1).cloned());
+        picked.push(own.clone());
         picked.sort_by_key(|candidate| candidate.body.by);
-        Some(picked.into_iter().cloned().collect())
-    }
-
-    /// Whether a further view-change may come, and this new primary still has time to wait for it.
-    fn may_wait_for_view_changes(&self) -> bool {
-        let view_changes = self.agreement.views().view_changes();
-        let current = view_changes.filter(|signed| signed.body.view >= self.view());
-        let authors = BTreeSet::from_iter(current.map(|signed| signed.body.by));
-        let may_come = |id| !authors.contains(&id) && !self.sync.peers.is_disconnected(id);
-
-        // We wait in the hope of replacing a large view-change by a smaller one. But the large one
-        // may be from a correct replica that lags, and the silent replicas may be faulty. We must
-        // then send the large new-view after all. The backups wait four view-change timeouts for a
-        // new-view, and sending a large one takes most of that time. So we can afford to wait for
-        // only one and a half timeouts.
-        let timeout = self.watchdog.timeouts.view_change();
-        let waited = self.now.instant.since(self.watchdog.timed_from());
-        waited < timeout.plus(timeout.halved()) && self.epoch.committee().replicas().any(may_come)
+        Some(picked)
     }
 
     /// Whether this new primary still has time to wait for missing batches. The first call in a
     /// view starts that time.
     fn may_wait_for_batches(&mut self) -> bool {
         let now = self.now.instant;
-        let patience = self.watchdog.timeouts.view_change().halved();
+
+        // Our own timeout may have grown while that of a backup has not. If we waited by ours, that
+        // backup would complain before we had begun, and a faulty one could then end our view.
+        let patience = self.settings.view_change_timeout.halved();
         let missing_since = *self.proposals.missing_batches_since.get_or_insert(now);
         now.since(missing_since) < patience
     }
@@ -140,28 +106,6 @@ impl Replica {
                 self.fetch_batch(*digest, whereabouts);
             }
         }
-    }
-}
-
-/// The proposals for which fewer than `f + 1` of the view-changes have a certificate. It is
-/// possible that only faulty replicas have reported them.
-struct RareProposals(BTreeSet<PrePrepare>);
-
-impl RareProposals {
-    fn among(candidates: &Candidates, weak_quorum: usize) -> RareProposals {
-        let mut holders: BTreeMap<PrePrepare, usize> = BTreeMap::new();
-        for certificate in candidates.values().flat_map(|candidate| &candidate.body.prepared) {
-            *holders.entry(certificate.proposal().body).or_default() += 1;
-        }
-        holders.retain(|_, count| *count < weak_quorum);
-        RareProposals(holders.into_keys().collect())
-    }
-
-    /// Returns the total bytes of the certificates for rare proposals in these view-changes.
-    fn bytes_in(&self, candidates: &[&Candidate]) -> usize {
-        let certificates = candidates.iter().flat_map(|candidate| &candidate.body.prepared);
-        let rare = certificates.filter(|certificate| self.0.contains(&certificate.proposal().body));
-        rare.map(wire::size).sum()
     }
 }
 

@@ -248,11 +248,11 @@ impl Synchroniser {
         };
         let mut timeout = replica.settings.fetch_timeout;
         if replica.views.is_primary() && !replica.views.is_active() {
-            // A new primary has half of the view-change timeout to fetch a batch (VC-10). We
+            // A new primary has half of the configured timeout to fetch a batch (VC-10). We
             // shorten the fetch timeout so that it can try `f + 1` voters in that time, one of
             // which is correct.
             let voters = replica.epoch.committee().weak_quorum() as u64;
-            timeout = timeout.min(Span(replica.view_change_timeout.halved().0 / voters));
+            timeout = timeout.min(Span(replica.settings.view_change_timeout.halved().0 / voters));
             self.fetches.examine_at(now.plus(timeout));
         }
         if let Some(peer) = self.sources.ask_after(timeout, &download, candidates, now) {
@@ -273,10 +273,10 @@ impl Synchroniser {
 
         // We limit this wait, because a faulty primary could send its data very slowly to make us
         // lag. The others would then skip our turn as the primary (VC-21). So we stop waiting when
-        // the primary's view ends, or after one view-change timeout. That timeout is normally much
-        // shorter than the lag at which a replica is skipped.
+        // the primary's view ends, or after the configured view-change timeout. A timeout that has
+        // grown could exceed the lag at which a replica is skipped.
         let primary = primary.filter(|primary| *primary == replica.views.primary());
-        let limit = search.since.plus(replica.view_change_timeout);
+        let limit = search.since.plus(replica.settings.view_change_timeout);
         let expected = self.sources.expects_proposal_until(primary?, seq).map(|at| at.min(limit));
         let grace = Span(replica.settings.fetch_timeout.0 / GRACE_DIVISOR);
         expected.max(matches!(item, Missing::Proposal(_)).then(|| search.since.plus(grace)))

@@ -51,14 +51,14 @@ pub(crate) enum Download {
 /// and separately track how long we have waited for that peer. With a shared limit, unanswered
 /// requests for deleted batches would keep us from asking the same peers for the state.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Batch,
     Proposal,
     Decided,
     Part,
 }
 
-const KINDS: [Kind; 4] = [Kind::Batch, Kind::Proposal, Kind::Decided, Kind::Part];
+pub(crate) const KINDS: [Kind; 4] = [Kind::Batch, Kind::Proposal, Kind::Decided, Kind::Part];
 
 impl Download {
     pub(super) fn kind(&self) -> Kind {
@@ -109,7 +109,8 @@ struct Source {
     piece_at: Option<Instant>,
     /// When the peer's last proposal arrived.
     proposal_at: Option<Instant>,
-    /// How long the peer's last response took. We use this value until `remembered_until`.
+    /// How long the peer's last response took, but no longer than we ever wait for one. We use this
+    /// value until `remembered_until`.
     response_time: Span,
     remembered_until: Instant,
     /// The peer's own proposals up to this sequence number have arrived, or never will.
@@ -117,6 +118,11 @@ struct Source {
 }
 
 impl Source {
+    fn remember(&mut self, response_time: Span, now: Instant) {
+        self.response_time = response_time;
+        self.remembered_until = now.plus(response_time.times(MEMORY_FACTOR));
+    }
+
     fn open_of(&self, kind: Kind) -> impl Iterator<Item = &Request> {
         self.open.iter().filter(move |request| request.download.kind() == kind)
     }
@@ -221,6 +227,15 @@ impl Sources {
         self.shares[kind as usize].charge(&[peer], self.patience.timeout, self.members);
     }
 
+    /// Continues as if each peer's last response had taken this long.
+    #[cfg(feature = "testing")]
+    pub(crate) fn assume_slow(&mut self, response_time: Span, now: Instant) {
+        for peer in self.members.replicas() {
+            let source = self.sources.entry(peer).or_default();
+            source.remember(response_time.min(self.patience.limit), now);
+        }
+    }
+
     // Events.
 
     pub(crate) fn on_sending(&mut self, from: ReplicaId, now: Instant) {
@@ -257,8 +272,8 @@ impl Sources {
         let Some(place) = source.open.iter().position(|open| open.download == *download) else {
             return false;
         };
-        source.response_time = now.since(source.open.remove(place).asked);
-        source.remembered_until = now.plus(source.response_time.times(MEMORY_FACTOR));
+        let took = now.since(source.open.remove(place).asked);
+        source.remember(took.min(self.patience.limit), now);
 
         // The expected size rises at once, but falls only slowly. Otherwise a few small responses
         // among large ones would let us request `MAX_OPEN` large ones at once, and congest a slow
@@ -300,6 +315,10 @@ impl Sources {
         if marker.status > now {
             return;
         }
+
+        // A marker waits behind all data on the link. So a quick one shows that the link is fast,
+        // and that a slow response had another cause, such as a pause of the peer.
+        source.response_time = source.response_time.min(now.since(marker.status));
         let lost = Vec::from_iter(source.open.extract_if(.., |open| open.asked < marker.status));
         for kind in KINDS {
             if lost.iter().any(|request| request.is_awaited && request.download.kind() == kind) {

@@ -21,7 +21,7 @@
 //! - The [`Watchdog`] gets events and a read-only [`Observation`]. It returns deadlines and reasons
 //!   to complain. It cannot sign, send or write anything, and leaving a view is safe at any time.
 //! - Nothing that a primary says or sends extends the deadline or its term.
-//! - The view-change timeout never grows beyond its configured maximum (VC-8). That also bounds the
+//! - The view-change timeout never grows beyond its ceiling (VC-8). That also bounds the
 //!   tolerated age of a proposal (NC-6).
 //!
 //! | file | contents |
@@ -103,7 +103,7 @@ impl Watchdog {
     ) -> Watchdog {
         Watchdog {
             complaints: Complaints::new(id),
-            timeouts: Timeouts::new(settings),
+            timeouts: Timeouts::new(settings, settings.max_timeout(&epoch)),
             accusations: Accusations::new(epoch),
             terms: Terms::new(settings.term),
             own_lag: Lag::default(),
@@ -311,6 +311,7 @@ impl Watchdog {
     ) {
         let committee = epoch.committee();
         self.complaints.begin_epoch();
+        self.timeouts.begin_epoch(epoch);
         self.accusations.begin_epoch(Arc::clone(epoch));
         self.view = View::FIRST;
         if committee.primary(View::FIRST) != last_primary {

@@ -1,8 +1,8 @@
 //! The view-change timeout (VC-8), and the agreement time that other timers scale with.
 //!
-//! The timeout must grow until a correct primary can work on this network. But every limit on the
-//! delay that a faulty primary can cause is a multiple of the timeout, so faulty replicas must
-//! neither make it grow, nor keep it from shrinking again.
+//! The timeout must grow until a correct primary can work on this network. But the delay that a
+//! faulty primary can cause is a multiple of the timeout, so faulty replicas should find it hard to
+//! make it grow. They can during an outage, which is why the worst case assumes the ceiling.
 //!
 //! Each value of the timeout therefore gets a **trial** period of `n` deadlines, where `n` is the
 //! number of replicas, and a deadline is four timeouts. The timeout doubles once `f + 1` different
@@ -10,16 +10,14 @@
 //! If the trial ends before that happens, the timeout halves.
 
 use crate::ReplicaSettings;
+use crate::settings::DEADLINE_TIMEOUTS;
 use quorate_core::types::{Committee, ReplicaId, Span};
+use quorate_message::ActiveEpoch;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Maximum samples kept of the agreement time, which runs from accepting a proposal to executing
 /// it.
 const MAX_SAMPLES: usize = 32;
-
-/// The deadline (how long a request may wait before we call for a new primary), as a multiple of
-/// the view-change timeout (VC-2).
-const DEADLINE_TIMEOUTS: u64 = 4;
 
 /// The latest samples of a latency.
 #[derive(Default)]
@@ -45,6 +43,8 @@ impl Samples {
 pub(crate) struct Timeouts {
     settings: ReplicaSettings,
     view_change: Span,
+    /// The highest value of `view_change` in this epoch.
+    ceiling: Span,
     /// The primaries that have fallen silent or made no progress in the current trial, the period
     /// over which we judge whether the timeout should change.
     stalled: BTreeSet<ReplicaId>,
@@ -55,14 +55,27 @@ pub(crate) struct Timeouts {
 }
 
 impl Timeouts {
-    pub(super) fn new(settings: &ReplicaSettings) -> Timeouts {
+    pub(super) fn new(settings: &ReplicaSettings, ceiling: Span) -> Timeouts {
         Timeouts {
             settings: *settings,
             view_change: settings.view_change_timeout,
+            ceiling,
             stalled: BTreeSet::new(),
             calm: Span::ZERO,
             agreement: Samples::default(),
         }
+    }
+
+    /// Adopts the ceiling of a new epoch, which may have fewer members.
+    pub(super) fn begin_epoch(&mut self, epoch: &ActiveEpoch) {
+        self.ceiling = self.settings.max_timeout(epoch);
+        self.view_change = self.view_change.min(self.ceiling);
+    }
+
+    /// Continues as if the timeout had grown to this value, or to its ceiling.
+    #[cfg(feature = "testing")]
+    pub(crate) fn assume_grown(&mut self, timeout: Span) {
+        self.begin_trial(timeout.clamp(self.settings.view_change_timeout, self.ceiling));
     }
 
     /// The view-change timeout `T`.
@@ -85,7 +98,7 @@ impl Timeouts {
     /// happens only between views, so that no primary can extend its own deadline by stalling.
     pub(super) fn on_next_view(&mut self, committee: Committee) {
         if self.stalled.len() >= committee.weak_quorum() {
-            self.begin_trial(self.view_change.times(2).min(self.settings.max_view_change_timeout));
+            self.begin_trial(self.view_change.times(2).min(self.ceiling));
         }
     }
 
@@ -140,7 +153,7 @@ mod invariants {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Timeouts {
                 counted: agreement, stalled;
-                fixed: settings, view_change, calm;
+                fixed: settings, view_change, ceiling, calm;
             });
             inspection.one_per_replica("stalled primaries", stalled.len());
             inspection.at_most("samples of the latency", agreement.0.len(), MAX_SAMPLES);
@@ -159,8 +172,8 @@ mod tests {
     /// Covers N1.
     #[test]
     fn timeout_doubles_for_each_weak_quorum_of_stalled_primaries_up_to_its_maximum() {
-        let mut timeouts = Timeouts::new(&ReplicaSettings::default());
-        for expected in [2, 4, 8, 16, 20, 20] {
+        let mut timeouts = Timeouts::new(&ReplicaSettings::default(), Span::seconds(6));
+        for expected in [2, 4, 6, 6] {
             for primary in 0..3 {
                 timeouts.on_stall(ReplicaId(primary));
                 timeouts.on_next_view(seven());
@@ -171,7 +184,7 @@ mod tests {
 
     #[test]
     fn faulty_primaries_neither_raise_the_timeout_nor_keep_it_high() {
-        let mut timeouts = Timeouts::new(&ReplicaSettings::default());
+        let mut timeouts = Timeouts::new(&ReplicaSettings::default(), Span::seconds(6));
         timeouts.begin_trial(Span::seconds(4));
         for expected in [2, 1, 1] {
             for _ in 0..7 {

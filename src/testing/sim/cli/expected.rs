@@ -10,6 +10,7 @@ use quorate_sim::plan::{CLIENT_ATTACKS, CRASH_POINTS};
 pub const ENOUGH_SEEDS: u64 = 10_000;
 
 const FAULTS: &[&str] = &[
+    "AssumeSlowLinks",
     "CopyDisk",
     "CrashAll",
     "Bridge",

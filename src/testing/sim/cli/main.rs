@@ -98,6 +98,9 @@ struct Simulate {
     /// Instead of faults: default settings, and f parties that attack with replica, clock and client
     #[arg(long, conflicts_with_all = ["control", "link_mbits"])]
     hostile_party: bool,
+    /// Give those parties grown timeouts and outages, and enforce the worst case of waits
+    #[arg(long, requires = "hostile_party", conflicts_with = "large_cluster")]
+    worst_case: bool,
     /// Instead of faults: default settings, and three terms of 10 or 16 replicas on slow links
     #[arg(long, conflicts_with_all = ["search", "schedule", "control", "bad_release"])]
     large_cluster: bool,
@@ -252,6 +255,7 @@ impl Simulate {
             trace: self.trace,
             link_mbits: self.link_mbits,
             hostile_party: self.hostile_party,
+            worst_case: self.worst_case,
             large_cluster: self.large_cluster,
             bad_release: self.bad_release,
             proof_trace: self.proof_trace.is_some(),
@@ -330,6 +334,9 @@ impl Simulate {
         };
         if self.hostile_party {
             command += " --hostile-party";
+        }
+        if self.worst_case {
+            command += " --worst-case";
         }
         if self.large_cluster {
             command += " --large-cluster";

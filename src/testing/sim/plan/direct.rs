@@ -57,7 +57,7 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     plan.parameters.client_window = one_of(random, &[4, 6, 12, 512]);
     let settings = &mut plan.settings;
     settings.view_change_timeout = Span::milliseconds(random.between(60, 200));
-    settings.max_view_change_timeout = Span::seconds(1);
+    settings.max_view_change_timeout = Some(Span::seconds(1));
     settings.status_interval = Span::milliseconds(random.between(25, 60));
     settings.fetch_timeout = Span::milliseconds(random.between(20, 50));
     settings.shared_checks_timeout = Span::milliseconds(random.between(5, 15));

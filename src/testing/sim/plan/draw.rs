@@ -65,6 +65,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         tcp: None,
         decliners: Vec::new(),
         has_hostile_party: false,
+        enforces_worst_case: false,
         is_large_cluster: false,
         target_release: None,
         has_party: random.in_thousand(400),
@@ -223,7 +224,7 @@ fn limits_in_bytes(random: &mut Random, parameters: &mut Parameters, replicas: u
 fn settings(random: &mut Random) -> ReplicaSettings {
     ReplicaSettings {
         view_change_timeout: Span::milliseconds(random.between(150, 1_000)),
-        max_view_change_timeout: Span::seconds(8),
+        max_view_change_timeout: Some(Span::seconds(8)),
         term: Span::milliseconds(one_of(random, &[100, 1_000, 3_000, 10_000, 20_000])),
         decline_turn: false,
         status_interval: Span::milliseconds(random.between(50, 200)),
@@ -376,7 +377,7 @@ fn starve_a_client(plan: &mut Plan) {
     plan.network = GOOD_NETWORK;
     plan.healed_network = GOOD_NETWORK;
     plan.settings.view_change_timeout = Span::milliseconds(500);
-    plan.settings.max_view_change_timeout = Span::seconds(1);
+    plan.settings.max_view_change_timeout = Some(Span::seconds(1));
     plan.clients = plan.clients.max(3);
     plan.is_busy = true;
     plan.max_pause = Span::milliseconds(20);

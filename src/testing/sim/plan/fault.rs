@@ -29,6 +29,13 @@ pub enum Fault {
     /// recovery.
     When(ReplicaId, Stage, Vec<(Span, Fault)>),
 
+    /// Makes a replica wait as if its timeout had grown, and its peers had responded this slowly.
+    AssumeSlowLinks {
+        id: ReplicaId,
+        timeout: Span,
+        response_time: Span,
+    },
+
     /// Makes a replica byzantine, with these behaviours.
     TurnByzantine(ReplicaId, Vec<&'static str>),
     /// Replaces a byzantine replica by a correct one with an empty disk and a new voting key.
@@ -106,7 +113,7 @@ impl Fault {
         let text = format!("{self:?}");
         match self {
             Fault::CrashAt(_, point, _) => format!("CrashAt {point:?}"),
-            _ => text.split('(').next().unwrap_or("").to_string(),
+            _ => text.split(['(', ' ']).next().unwrap_or("").to_string(),
         }
     }
 
@@ -133,6 +140,7 @@ impl Fault {
             | Fault::Install(id, _)
             | Fault::Pause(id, _)
             | Fault::When(id, ..)
+            | Fault::AssumeSlowLinks { id, .. }
             | Fault::TurnByzantine(id, _)
             | Fault::Repair(id)
             | Fault::MoveTo(id, _)

@@ -2,7 +2,7 @@
 
 use super::costs::use_defaults_without_faults;
 use super::draw::one_of;
-use super::{ClientAttack, Fault, GOOD_NETWORK, NetworkConditions, Plan};
+use super::{ClientAttack, Fault, GOOD_NETWORK, NetworkConditions, Plan, worst_case};
 use crate::Options;
 use crate::clock::TRUE_RATE;
 use quorate_byzantine::find_behaviour;
@@ -26,9 +26,11 @@ const BEHAVIOURS: [&str; 8] = [
 ];
 
 const SLOW_SOURCE: &str = "transfer-forcer";
+const ABSTAINER: &str = "mute-after-prepare";
 
 pub(super) fn is_selected(options: &Options) -> bool {
-    options.hostile_party || (options.is_left_to_the_seed() && options.seed % 300 == 217)
+    let is_chosen_by_seed = options.is_left_to_the_seed() && options.seed % 300 == 217;
+    options.hostile_party || is_chosen_by_seed || worst_case::is_selected(options)
 }
 
 pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
@@ -63,12 +65,29 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
         // Hostile primaries in a row cause the longest waits.
         position += one_of(random, &[1, 1, 2, 3]);
     }
+    if worst_case::is_selected(options) {
+        grant_allowances(random, plan);
+    }
     plan.faults.sort();
 
     // A third client gives a slow source a tree that it can send level by level.
     if plan.byzantine_behaviours.iter().any(|(_, name)| *name == SLOW_SOURCE) {
         plan.hostile.push(ClientAttack::ServesItsParty);
     }
+}
+
+fn grant_allowances(random: &mut Random, plan: &mut Plan) {
+    worst_case::draw_ceiling(random, plan);
+    let slow_links = worst_case::draw_slow_links(random, plan, plan.heals_at);
+    plan.faults.extend(slow_links);
+    if random.in_thousand(700) {
+        let outage = worst_case::draw_outage(random, plan, Instant(DURATION.0 / 3));
+        plan.faults.extend(outage);
+    }
+
+    // Without the parties' votes, the cluster depends on every correct replica.
+    let abstainers = plan.byzantine().into_iter().map(|id| (id, ABSTAINER));
+    plan.byzantine_behaviours.extend(abstainers);
 }
 
 /// The clock jumps ahead, and stands still until it is as far behind (NC-6).

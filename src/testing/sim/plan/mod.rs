@@ -15,6 +15,7 @@ mod moves;
 mod phase;
 mod restarts;
 mod stalls;
+mod worst_case;
 
 pub use authority::{Authority, Theme};
 pub use change::{ClientEdit, MemberChange};
@@ -164,6 +165,8 @@ pub struct Plan {
     /// Whether hostile parties are the only fault, so that the bounds on their share and on all
     /// waits must hold.
     pub has_hostile_party: bool,
+    /// Whether those parties are given grown timeouts and outages, so that only the worst case holds.
+    pub enforces_worst_case: bool,
     /// Whether the run tests view changes at their real size, each of which must then succeed.
     pub is_large_cluster: bool,
     /// The release on which the operators agree after a split. None if the run has only one.

@@ -1,13 +1,13 @@
 //! Draws and changes the schedules of the search for stalls.
 //!
 //! In such a schedule, `f` hostile parties play random [`Move`]s against a cluster that has the
-//! default settings and a healthy network. Nothing here knows which moves work well together.
+//! default settings and a healthy network.
 
 use super::costs::use_defaults_without_faults;
 use super::draw::one_of;
 use super::{
-    Action, Age, ClientAttack, Event, GOOD_NETWORK, Kind, Link, Move, Phase, Plan, ReplicaSet, Tcp,
-    Trigger,
+    Action, Age, ClientAttack, Event, Fault, GOOD_NETWORK, Kind, Link, Move, Phase, Plan,
+    ReplicaSet, Tcp, Trigger, worst_case,
 };
 use crate::Options;
 use quorate_core::model::Signatures;
@@ -24,6 +24,12 @@ const START: Span = Span::milliseconds(500);
 
 /// For each hostile party. The last phase must be long enough for a wait to exceed its bound.
 const LAST_PHASE: Span = Span::seconds(14);
+
+/// The same for the worst case, which may begin only after an outage.
+const LAST_PHASE_OF_WORST_CASE: Span = Span::seconds(90);
+
+/// An outage begins before this time, while the earlier phases still run.
+const LATEST_OUTAGE: Instant = Instant(8_000_000);
 
 const MAX_MOVES: usize = 12;
 
@@ -45,6 +51,9 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     plan.signatures = Signatures::Modelled;
     plan.healed_network = GOOD_NETWORK;
     plan.tcp = Some(draw_network(random));
+    if options.worst_case {
+        worst_case::draw_ceiling(random, plan);
+    }
 
     // One honest client is light, but nearly always has a request open when a stall begins.
     plan.clients = 1;
@@ -55,7 +64,7 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     plan.hostile = vec![ClientAttack::ServesItsParty];
     plan.hostile_first = false;
     plan.sends_bad_signatures = false;
-    let first = one_of(random, &[0, 0, 0, 1]);
+    let first = one_of(random, if options.worst_case { &[0, 1] } else { &[0, 0, 0, 1] });
     let distance = one_of(random, &[1, 1, 2]);
     let parties = 0..plan.max_faulty() as u16;
     plan.players = parties.map(|party| ReplicaId(first + party * distance)).collect();
@@ -65,19 +74,64 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     for _ in PLAYED_PHASES.skip(1) {
         plan.phases.push(draw_phase(random, plan));
     }
-    plan.phases.push(timed_phase(LAST_PHASE.times(plan.players.len() as u64)));
+    let last_phase = if options.worst_case { LAST_PHASE_OF_WORST_CASE } else { LAST_PHASE };
+    plan.phases.push(timed_phase(last_phase.times(plan.players.len() as u64)));
     for _ in 0..random.between(4, 8) {
         plan.moves.push(draw_move(random, plan));
     }
 
+    if options.worst_case && random.in_thousand(500) {
+        plan.moves.truncate(2);
+        plan.moves.push(abstention());
+    }
+    let mut allowances = options.worst_case.then(|| Allowances::draw(random, plan));
+
     for change in &options.changes {
         let mut random = Random::new(*change);
         for _ in 0..random.between(1, 3) {
-            mutate(&mut random, plan);
+            match &mut allowances {
+                Some(allowances) if random.in_thousand(250) => allowances.mutate(&mut random, plan),
+                _ => mutate(&mut random, plan),
+            }
         }
     }
-    let durations = plan.phases.iter().map(|phase| phase.max_duration);
-    plan.heals_at = durations.fold(Instant(0), Instant::plus);
+    plan.heals_at = end_of_phases(plan);
+    if let Some(Allowances { slow_links, outage }) = allowances {
+        plan.faults = [slow_links, outage].concat();
+        plan.faults.sort();
+    }
+}
+
+/// An outage costs nothing while the hostile parties vote, so many schedules begin with this move.
+fn abstention() -> Move {
+    let kinds = [Kind::Proposal, Kind::Prepare, Kind::Commit, Kind::Complaint, Kind::NewView];
+    Move { action: Action::Drop(kinds.into()), peers: ReplicaSet::All, phases: PLAYED_PHASES }
+}
+
+fn end_of_phases(plan: &Plan) -> Instant {
+    plan.phases.iter().map(|phase| phase.max_duration).fold(Instant(0), Instant::plus)
+}
+
+/// The faults that a search for the worst case may choose, besides the moves.
+struct Allowances {
+    slow_links: Vec<(Instant, Fault)>,
+    outage: Vec<(Instant, Fault)>,
+}
+
+impl Allowances {
+    fn draw(random: &mut Random, plan: &Plan) -> Allowances {
+        let slow_links = worst_case::draw_slow_links(random, plan, end_of_phases(plan));
+        let outage = worst_case::draw_outage(random, plan, LATEST_OUTAGE);
+        Allowances { slow_links, outage: if random.in_thousand(600) { outage } else { Vec::new() } }
+    }
+
+    fn mutate(&mut self, random: &mut Random, plan: &Plan) {
+        if random.in_thousand(500) {
+            self.slow_links = worst_case::draw_slow_links(random, plan, end_of_phases(plan));
+        } else {
+            self.outage = worst_case::draw_outage(random, plan, LATEST_OUTAGE);
+        }
+    }
 }
 
 fn mutate(random: &mut Random, plan: &mut Plan) {
@@ -133,7 +187,8 @@ fn just_before_a_timeout(random: &mut Random, plan: &Plan) -> Span {
         silence.times(2),
         silence.times(4),
     ];
-    Span(one_of(random, &timeouts).0 * random.between(80, 99) / 100)
+    let grown = if plan.enforces_worst_case { one_of(random, &[1, 2, 4]) } else { 1 };
+    Span(one_of(random, &timeouts).0 * grown * random.between(80, 99) / 100)
 }
 
 fn draw_move(random: &mut Random, plan: &Plan) -> Move {

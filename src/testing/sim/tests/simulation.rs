@@ -78,6 +78,27 @@ fn wait_beyond_the_published_bound_fails_a_schedule() {
     assert!(stall.description.contains("a light client has waited"), "{stall}");
 }
 
+/// Each run enforces the worst case. One of them must also have had an outage.
+#[test]
+fn hostile_parties_stay_within_the_worst_case_whatever_they_are_given() {
+    let options = Options { hostile_party: true, worst_case: true, ..Options::default() };
+    for directed in [false, true] {
+        let options = |seed| Options { seed, directed, replicas: Some(4), ..options.clone() };
+        let mut reports = (1..7).map(options).map(run);
+        let outage = "run an outage beside a hostile party";
+        assert!(reports.any(|report| report.coverage.0.contains_key(outage)));
+    }
+}
+
+/// The control of those runs: if we published two thirds of the worst case, they would fail.
+#[test]
+fn schedule_exceeds_two_thirds_of_the_worst_case() {
+    let options = Options { hostile_party: true, worst_case: true, ..Options::default() };
+    let changes = vec![544_693, 233_527, 961_347, 326_226];
+    let report = run(Options { seed: 983_248, changes, directed: true, ..options });
+    assert!(report.waits[&Wait::Outcome] > Span::seconds(20));
+}
+
 /// TR-3: the moves can hold up a replica that is behind, but not for the extension of a slow link.
 #[test]
 fn moves_hold_a_fetch_only_briefly() {
@@ -114,7 +135,8 @@ fn ten_replicas() -> Options {
     Options { seed: 1, replicas: Some(10), large_cluster: true, ..Options::default() }
 }
 
-/// TR-6, TR-7: each run requires that all changes to a correct primary succeed.
+/// TR-6, TR-7: all changes to a correct primary must succeed. Beside hoarders, some may fail, but the
+/// clients must still be served in time.
 #[test]
 fn large_clusters_change_their_primaries_on_slow_links() {
     for behaviour in [None, Some("hoarder".to_owned())] {

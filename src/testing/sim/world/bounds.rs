@@ -5,6 +5,7 @@
 //! so the time of a view is its busy time.
 
 use super::{Purpose, Task, Wait, World};
+use crate::plan::Fault;
 use quorate_core::types::{Instant, ReplicaId, Span, View};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation};
@@ -19,6 +20,9 @@ const SHORTEST_CORRECT_TERM: Span = Span::milliseconds(3_900);
 
 /// Without faults, only the change of the primary makes a client wait.
 const LONGEST_WAIT_IN_LARGE_CLUSTER: Span = Span::seconds(4);
+
+/// A large view-change can make several correct primaries miss their deadlines on slow links (TR-6).
+const LONGEST_WAIT_IN_ATTACKED_LARGE_CLUSTER: Span = Span::seconds(30);
 
 /// After a deadline without a batch, a cluster is idle, and its term stops running (VC-20).
 const LONGEST_PAUSE_OF_LOAD: Span = Span::seconds(2);
@@ -48,6 +52,15 @@ impl Promises {
         }
     }
 
+    /// Each renewal of a lease has two thirds of its time to live. During an outage, none may succeed.
+    fn in_worst_case(hostile_parties: u64, wait: Span, outage: Span) -> Promises {
+        Promises {
+            longest_wait: wait,
+            lease: Span(wait.plus(outage).0 * 3 / 2).plus(Span::seconds(1)),
+            ..Promises::beside(hostile_parties)
+        }
+    }
+
     /// The fixed attacks achieve less than a search, so their limits are tighter.
     fn beside(hostile_parties: u64) -> Promises {
         Promises {
@@ -72,6 +85,8 @@ pub(super) struct Bounds {
     executed: u64,
     executed_at: Instant,
     is_entered: bool,
+    /// The last moment at which a correct replica was down. The worst case counts from then.
+    outage_ended: Instant,
     /// How long each earlier view that was entered has lasted.
     terms: Vec<Span>,
     renewed: Option<LeaseTime>,
@@ -92,8 +107,12 @@ impl World {
             return self.check_view_changes();
         }
         self.measure_waits_of_replicas();
-        self.check_timeouts();
         self.renew_lease();
+        if self.plan.enforces_worst_case {
+            self.bounds.view = self.witness().view();
+            return self.note_outage();
+        }
+        self.check_timeouts();
 
         // The schedules of a search end before a round of terms does, or an abandoned lease must.
         // And a slow transfer fails them only if the search can make a client wait for it.
@@ -106,15 +125,34 @@ impl World {
 
     fn promises(&self) -> Promises {
         let parties = self.plan.max_faulty() as u64;
-        if self.plan.players.is_empty() {
+        if self.plan.enforces_worst_case {
+            let wait = self.witness().worst_case_wait();
+            Promises::in_worst_case(parties, wait, self.planned_outage())
+        } else if self.plan.players.is_empty() {
             Promises::beside(parties)
         } else {
             Promises::published(parties)
         }
     }
 
+    fn planned_outage(&self) -> Span {
+        let faults = self.plan.faults.iter();
+        let mut times = faults.filter(|(_, fault)| {
+            matches!(fault, Fault::Crash(_) | Fault::Stop(_) | Fault::Restart(_))
+        });
+        let begin = times.next().map(|(at, _)| *at).unwrap_or_default();
+        times.next_back().map_or(Span::ZERO, |(end, _)| end.since(begin))
+    }
+
+    fn note_outage(&mut self) {
+        if self.reliable_nodes().any(|node| node.replica.is_none()) {
+            self.bounds.outage_ended = self.now;
+            self.coverage.count_once("run an outage beside a hostile party");
+        }
+    }
+
     pub(super) fn witness(&self) -> &Replica {
-        self.reliable_nodes().find_map(|node| node.replica.as_ref()).expect("none crashes")
+        self.reliable_nodes().find_map(|node| node.replica.as_ref()).expect("most are up")
     }
 
     pub(super) fn observed_primary(&self) -> ReplicaId {
@@ -127,7 +165,7 @@ impl World {
         }
     }
 
-    /// All other bounds are multiples of the timeout (VC-8).
+    /// All usual bounds are multiples of the timeout (VC-8).
     fn check_timeouts(&mut self) {
         let replicas = self.reliable_nodes().filter_map(|node| node.replica.as_ref());
         let longest = replicas.map(Replica::view_change_timeout).max().unwrap_or_default();
@@ -136,7 +174,8 @@ impl World {
     }
 
     /// Each correct primary must get its new-view to all correct replicas within the first deadline.
-    /// Otherwise the next one sends as many bytes, and so on, until the timeout has grown (TR-6).
+    /// Otherwise the next one sends as many bytes, and so on, until the timeout has grown. Only a
+    /// replica that hoards certificates may bring that about (TR-6).
     fn check_view_changes(&mut self) {
         let view = self.bounds.view;
         let lasted = self.now.since(self.bounds.view_began);
@@ -152,7 +191,8 @@ impl World {
         let has_ended = self.witness().view() != view;
         let is_hostile = self.plan.byzantine().contains(&self.observed_primary());
         let has_time = !has_ended && lasted < SHORTEST_CORRECT_TERM;
-        let holds = is_hostile || self.bounds.is_entered || has_time;
+        let may_fail = is_hostile || self.plan.has_behaviour("hoarder");
+        let holds = may_fail || self.bounds.is_entered || has_time;
         self.require_bound(holds, || format!("the change to {view:?} has failed after {lasted}"));
 
         if has_ended {
@@ -233,12 +273,14 @@ impl World {
 
     /// Checks how long a correct client has waited for an outcome.
     pub(super) fn check_wait_of_client(&mut self, submitted: Instant) {
-        let waited = self.now.since(submitted);
+        let waited = self.now.since(submitted.max(self.bounds.outage_ended));
         let limit = if self.plan.has_hostile_party {
             self.waits.record(Wait::Outcome, waited);
             self.promises().longest_wait
         } else if self.plan.is_large_cluster && self.plan.byzantine_behaviours.is_empty() {
             LONGEST_WAIT_IN_LARGE_CLUSTER
+        } else if self.plan.is_large_cluster {
+            LONGEST_WAIT_IN_ATTACKED_LARGE_CLUSTER
         } else {
             return;
         };

@@ -115,7 +115,7 @@ impl World {
         });
         let Some(value_bytes) = value_bytes else { return };
         let primary = self.witness().epoch().committee().primary(self.witness().view());
-        let replica = self.nodes[usize::from(primary.0)].replica.as_ref().expect("none crashes");
+        let Some(replica) = &self.nodes[usize::from(primary.0)].replica else { return };
         let settings = &self.plan.settings;
         let is_ally = self.plan.players.contains(&primary);
         let room = if is_ally { settings.pipeline } else { settings.eager_batches };
@@ -174,7 +174,7 @@ impl World {
     /// Gives the primary ever new sessions to serve before [`LAST_SESSION`]. Each request fills a
     /// window of work (SC-2), and has no effect, because its session is not born yet.
     fn keep_round_from_ending(&mut self, nth: usize, primary: ReplicaId) {
-        let replica = self.nodes[usize::from(primary.0)].replica.as_ref().expect("none crashes");
+        let Some(replica) = &self.nodes[usize::from(primary.0)].replica else { return };
         for _ in replica.memory_usage().waiting..BACKLOG {
             let session = SessionId { born: LAST_SESSION.born, ..self.new_hostile_session(nth) };
             self.send_draft(nth, Draft::new(session, 1, vec![Blob::default(); 256]), &[primary]);

@@ -62,6 +62,11 @@ impl World {
             Fault::Pause(_, span) | Fault::PausePrimary(span) => {
                 self.nodes[host].paused_until = self.now.plus(*span);
             }
+            Fault::AssumeSlowLinks { timeout, response_time, .. } => {
+                if let Some(replica) = &mut self.nodes[host].replica {
+                    replica.assume_slow_links(*timeout, *response_time);
+                }
+            }
             Fault::TurnByzantine(_, behaviours) => self.turn_byzantine(host, behaviours),
             Fault::MoveTo(_, behaviours) => self.move_fault(host, behaviours),
             Fault::Repair(_) => self.repair(host),

@@ -393,7 +393,10 @@ impl World {
 
     /// Time limit for progress after everything has healed.
     fn grace(&self) -> Span {
-        let waits = self.plan.settings.max_view_change_timeout.times(GRACE_WAITS);
+        // The leases of a run with hostile parties take long to expire, however low the ceiling is.
+        let ceiling = self.plan.settings.max_view_change_timeout;
+        let ceiling = ceiling.filter(|_| !self.plan.has_hostile_party);
+        let waits = ceiling.unwrap_or(Span::seconds(20)).times(GRACE_WAITS);
         let improvised = if self.plan.authority.is_some() { 2 } else { 0 };
         let changes = EPOCH_CHANGE.times(self.plan.changes.len() as u64 + improvised);
         Span(waits.0 + self.plan.healed_network.max_delay.times(GRACE_DELAYS).0 + changes.0)

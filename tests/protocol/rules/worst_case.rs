@@ -1,0 +1,113 @@
+//! The worst case of a wait, and attacks that come close to it.
+
+use crate::hostile_scene::{Attack, HONEST_CLIENT, HOSTILE_CLIENT, Scene};
+use quorate_core::types::{ReplicaId, Seq, Span};
+use quorate_message::{Parameters, PeerMessage};
+use quorate_replica::{Input, ReplicaSettings};
+use world::{Cluster, Flight, R0, R1, R2, R3, World};
+
+/// The figure of the threat model, without the time until a client turns to the backups.
+const WORST_CASE: Span = Span::milliseconds(29_500);
+
+/// The hostile replica keeps talking, but casts no vote on any batch.
+struct Abstention {
+    helps_to_change_views: bool,
+}
+
+impl Attack for Abstention {
+    fn lets_pass(&mut self, flight: &mut Flight, _: &mut World, hostile: &[ReplicaId]) -> bool {
+        use PeerMessage::{Commit, Complaint, Decided, NewView, Prepare, Propose, ViewChange};
+        match flight.message {
+            _ if !hostile.contains(&flight.from) => true,
+            Propose(..) | Prepare(_) | Commit(_) | Decided(..) => false,
+            Complaint(_) | ViewChange(_) | NewView(_) => self.helps_to_change_views,
+            _ => true,
+        }
+    }
+
+    fn act(&mut self, _: &mut World, _: &[ReplicaId]) {}
+}
+
+impl Scene<Abstention> {
+    fn crash(&mut self, id: ReplicaId) {
+        self.world.crash(id);
+        for peer in self.world.ids().filter(|peer| *peer != id) {
+            self.world.input(peer, Input::Disconnected(id));
+        }
+    }
+
+    fn time_honest_put(&mut self) -> Span {
+        let sent = self.world.now;
+        let number = self.put(HONEST_CLIENT);
+        self.await_honest_put(number).since(sent)
+    }
+}
+
+/// VC-8: these are the figures of the specification and of the reference.
+#[test]
+fn ceiling_and_worst_case_follow_from_the_members_and_the_settings() {
+    let usual = ReplicaSettings::default();
+    let fast = ReplicaSettings { max_view_change_timeout: Some(Span::seconds(1)), ..usual };
+    let patient = ReplicaSettings { view_change_timeout: Span::seconds(5), ..usual };
+    for (replicas, settings, ceiling, worst_case) in [
+        (4, usual, 3, 30),
+        (4, fast, 1, 14),
+        (4, patient, 5, 52),
+        (7, usual, 6, 91),
+        (7, fast, 1, 31),
+        (10, usual, 9, 184),
+    ] {
+        let epoch = Cluster::new(replicas, 1, Parameters::default()).epoch;
+        assert_eq!(settings.max_timeout(&epoch), Span::seconds(ceiling));
+        assert_eq!(settings.worst_case_wait(&epoch), Span::seconds(worst_case));
+    }
+}
+
+/// VC-8: while a correct replica is down, the hostile one makes every primary stall.
+#[test]
+#[ignore = "slow without optimization"]
+fn outage_raises_the_timeout_only_to_its_ceiling() {
+    let mut scene = Scene::new(4, Parameters::default(), ReplicaSettings::default());
+    scene.order_up_to(Seq(1), Span::milliseconds(500));
+    scene.crash(R3);
+    scene.attack = Some(Abstention { helps_to_change_views: true });
+    scene.put(HOSTILE_CLIENT);
+    scene.pass(Span::seconds(120));
+    assert_eq!(scene.world.replica(1).view_change_timeout(), Span::seconds(3));
+
+    scene.world.start(R3);
+    scene.attack = Some(Abstention { helps_to_change_views: false });
+    let returned = scene.world.now;
+    let mut longest = Span::ZERO;
+    while scene.world.now.since(returned) < Span::seconds(200) {
+        longest = longest.max(scene.time_honest_put());
+        scene.pass(Span::seconds(1));
+    }
+
+    assert!(longest <= WORST_CASE, "{longest}");
+}
+
+/// OP-4: a replica that has crashed sits out the rest of its view. Without the hostile replica's
+/// votes, that view lasts until its deadline, although its primary is correct.
+#[test]
+fn crash_before_a_hostile_term_costs_a_second_deadline() {
+    let settings = ReplicaSettings { term: Span::seconds(4), ..ReplicaSettings::default() };
+    let mut scene = Scene::new(4, Parameters::default(), settings);
+    while scene.world.replica(1).view().0 < 3 || !scene.world.replica(1).is_active() {
+        scene.put(HOSTILE_CLIENT);
+        scene.pass(Span::milliseconds(500));
+    }
+    scene.time_honest_put();
+    scene.crash(R1);
+    scene.world.start(R1);
+    scene.pass(Span::milliseconds(500));
+    for id in [R0, R1, R2, R3] {
+        let replica = scene.world.node_mut(id).replica.as_mut().expect("all run");
+        replica.assume_slow_links(Span::seconds(60), Span::seconds(60));
+    }
+    scene.attack = Some(Abstention { helps_to_change_views: false });
+
+    let wait = scene.time_honest_put();
+
+    assert!((Span::seconds(23)..=WORST_CASE).contains(&wait), "{wait}");
+}
