@@ -4,7 +4,7 @@ use crate::hostile_scene::{Attack, HONEST_CLIENT, HOSTILE_CLIENT, Scene};
 use quorate_core::types::{ReplicaId, Seq, Span};
 use quorate_message::{Parameters, PeerMessage};
 use quorate_replica::{Input, ReplicaSettings};
-use world::{Cluster, Flight, R0, R1, R2, R3, World};
+use world::{Cluster, Flight, R1, R3, World};
 
 /// The figure of the threat model, without the time until a client turns to the backups.
 const WORST_CASE: Span = Span::milliseconds(29_500);
@@ -91,7 +91,12 @@ fn outage_raises_the_timeout_only_to_its_ceiling() {
 /// votes, that view lasts until its deadline, although its primary is correct.
 #[test]
 fn crash_before_a_hostile_term_costs_a_second_deadline() {
-    let settings = ReplicaSettings { term: Span::seconds(4), ..ReplicaSettings::default() };
+    // The timeouts are at their ceiling from the start, and the terms as short as that allows.
+    let settings = ReplicaSettings {
+        view_change_timeout: Span::seconds(3),
+        term: Span::seconds(12),
+        ..ReplicaSettings::default()
+    };
     let mut scene = Scene::new(4, Parameters::default(), settings);
     while scene.world.replica(1).view().0 < 3 || !scene.world.replica(1).is_active() {
         scene.put(HOSTILE_CLIENT);
@@ -101,10 +106,6 @@ fn crash_before_a_hostile_term_costs_a_second_deadline() {
     scene.crash(R1);
     scene.world.start(R1);
     scene.pass(Span::milliseconds(500));
-    for id in [R0, R1, R2, R3] {
-        let replica = scene.world.node_mut(id).replica.as_mut().expect("all run");
-        replica.assume_slow_links(Span::seconds(60), Span::seconds(60));
-    }
     scene.attack = Some(Abstention { helps_to_change_views: false });
 
     let wait = scene.time_honest_put();
