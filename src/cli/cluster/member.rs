@@ -10,7 +10,7 @@ use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::PublicFile;
 use quorate_admin::governance::members::{ListedReplica, Membership};
 use quorate_admin::store_output::display_bytes;
-use quorate_admin::upgrade::{CheckError, MatchedState, check_replica, describe_diverged};
+use quorate_admin::upgrade::{CheckError, MatchedState, check_replica, find_diverged};
 use quorate_client::ConnectError;
 use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, init_replica};
@@ -18,6 +18,7 @@ use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
 use quorate_message::address::is_address;
 use quorate_message::{CommandRefusal, ReplicaRequest};
+use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -178,16 +179,30 @@ fn verify(globals: &Globals, replica: ReplicaId) -> Result<(), Failure> {
     let timeout = globals.timeout().unwrap_or(VERIFY_TIMEOUT);
     let survey =
         Survey::new(globals.client_builder()?, STATUS_TIMEOUT).map_err(ConnectError::from)?;
-    let matched = globals
-        .with_client(async |client| Ok(check_replica(client, &survey, replica, timeout).await?))?;
-    let MatchedState { version, checkpoint, diverged, .. } = &matched;
-    let version = display_bytes(version.as_bytes());
+    let (checked, diverged) = globals.with_client(async |client| {
+        let checked = check_replica(client, &survey, replica, timeout).await;
+        Ok((checked, find_diverged(&survey, replica).await))
+    })?;
+    let warnings = diverged.iter().map(|id| format!("\nReplica {id} reports a divergence."));
+    let warnings = String::from_iter(warnings);
+    let matched = checked.map_err(|error| {
+        let failure = Failure::from(error);
+        Failure { message: failure.message + &warnings, ..failure }
+    })?;
+
+    let MatchedState { version, checkpoint } = &matched;
     let text = format!(
-        "Replica {replica} (release {version}) has computed the same state as the others, at \
-         checkpoint {checkpoint}.{}\n",
-        describe_diverged(diverged)
+        "Replica {replica} (release {}) has computed the same state as the others, at checkpoint \
+         {checkpoint}.{warnings}\n",
+        display_bytes(version.as_bytes())
     );
-    globals.output().print(&text, &matched)
+    let json = json!({
+        "replica": replica,
+        "version": version,
+        "checkpoint": checkpoint,
+        "diverged": diverged,
+    });
+    globals.output().print(&text, &json)
 }
 
 impl From<CheckError> for Failure {

@@ -12,7 +12,6 @@ use quorate_client::internal::{Survey, order_probe};
 use quorate_client::{Client, Error};
 use quorate_core::types::{Committee, ReplicaId, Seq};
 use quorate_message::node_status::{NodeStatus, PeerStatus};
-use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -29,13 +28,10 @@ const MAX_LAG: Duration = Duration::from_secs(10);
 const CHECK_BY_LEDGER: &str = "to compare the releases on a ledger instead, see docs/guides/upgrade.md#if-the-check-is-inconclusive";
 
 /// A stable checkpoint whose state the replica has computed itself, as have enough others.
-#[derive(PartialEq, Eq, Debug, Serialize)]
+#[derive(PartialEq, Eq, Debug)]
 pub struct MatchedState {
-    pub replica: ReplicaId,
     pub version: String,
     pub checkpoint: u64,
-    /// The other replicas that report a divergence. Enough replicas contradict them.
-    pub diverged: Vec<ReplicaId>,
 }
 
 /// What another replica says about a checkpoint.
@@ -72,17 +68,14 @@ impl Witnesses {
     fn describe_doubts(&self) -> String {
         let doubts = self.0.iter().filter_map(|(id, testimony)| match testimony {
             Testimony::Computed { .. } => None,
-            Testimony::Diverged => Some(format!("replica {id} reports a DIVERGENCE")),
-            Testimony::Fetched => Some(format!("replica {id} has only fetched that state")),
+            Testimony::Diverged => Some(format!("replica {id} has diverged")),
+            Testimony::Fetched => {
+                Some(format!("replica {id} has fetched a state instead of computing it"))
+            }
             Testimony::Missing => Some(format!("replica {id} is down or behind")),
         });
         Vec::from_iter(doubts).join(", and ")
     }
-}
-
-/// One sentence for each replica, each with a space before it.
-pub fn describe_diverged(others: &[ReplicaId]) -> String {
-    String::from_iter(others.iter().map(|id| format!(" Replica {id} reports a divergence.")))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,20 +83,18 @@ pub enum CheckError {
     #[error("replica {0} is not a member: see 'quorate member list'")]
     NoMember(ReplicaId),
     #[error(
-        "the state of replica {replica} differed from that of the others at checkpoint {seq}.{} \
+        "the state of replica {replica} differed from that of the others at checkpoint {seq}. \
          Upgrade no further replica, and go back to the previous release on this one. If the \
          difference is from an earlier incident, dismiss it first: see \
-         docs/guides/runbooks.md#diverged-replica",
-        describe_diverged(others)
+         docs/guides/runbooks.md#diverged-replica"
     )]
-    Diverged { replica: ReplicaId, seq: u64, others: Vec<ReplicaId> },
+    Diverged { replica: ReplicaId, seq: u64 },
     #[error(
-        "replica {replica} has fetched the state of checkpoint {seq} instead of computing it, so \
-         it is unknown whether its release computes the same results.{} Upgrade no further replica \
-         yet; {CHECK_BY_LEDGER}",
-        describe_diverged(others)
+        "replica {replica} has reached checkpoint {seq}, but it has fetched a state on the way, so \
+         it is unknown whether its release computes the same results. Upgrade no further replica \
+         yet; {CHECK_BY_LEDGER}"
     )]
-    Fetched { replica: ReplicaId, seq: u64, others: Vec<ReplicaId> },
+    Fetched { replica: ReplicaId, seq: u64 },
     #[error(
         "replica {replica} has computed the state that a quorum signed at checkpoint {seq}, but {}. \
          So it is unknown whether that quorum has outvoted a correct replica of another release. \
@@ -146,6 +137,13 @@ pub async fn check_replica(
     let deadline = Instant::now() + timeout;
     let checked = reach_checkpoint(client, survey, replica, deadline).await?;
     let checkpoint = checked.stable;
+
+    // A fetched state has replaced whatever the release had computed, and a hostile client can bring
+    // that about. The later checkpoint might then cover only our own empty requests. We still had to
+    // reach it, so that the operator can compare the releases on a ledger.
+    if has_fetched(&checked) {
+        return Err(CheckError::Fetched { replica, seq: checkpoint });
+    }
     let deadline = deadline.min(Instant::now() + MAX_LAG);
     loop {
         let mut statuses = survey.statuses().await;
@@ -155,22 +153,20 @@ pub async fn check_replica(
         });
         let witnesses = Witnesses(testimonies.collect());
         let is_complete = witnesses.with(Testimony::Missing).is_empty();
-        let diverged = witnesses.with(Testimony::Diverged);
-
-        // A fetched state has replaced whatever the release had computed, and a hostile client can
-        // bring that about. The later checkpoint might then cover only our own empty requests. We
-        // still had to reach it, so that the operator can compare the releases on a ledger.
-        if let Some(seq) = checked.since_start.and_then(|since| since.fetched) {
-            return Err(CheckError::Fetched { replica, seq, others: diverged });
-        }
         if witnesses.suffice(survey.epoch().committee()) {
-            return Ok(MatchedState { replica, version: checked.version, checkpoint, diverged });
+            return Ok(MatchedState { version: checked.version, checkpoint });
         }
         if is_complete || Instant::now() >= deadline {
             return Err(CheckError::Unconfirmed { replica, seq: checkpoint, witnesses });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The other replicas that report a divergence. Whatever a check has found, its user must know these.
+pub async fn find_diverged(survey: &Survey, checked: ReplicaId) -> Vec<ReplicaId> {
+    let others = survey.statuses().await.into_iter().filter(|(id, _)| *id != checked);
+    others.filter_map(|(id, status)| divergence(&status.ok()?).and(Some(id))).collect()
 }
 
 /// Returns the replica's status once it has computed a stable checkpoint after all earlier batches.
@@ -185,9 +181,7 @@ async fn reach_checkpoint(
         let observed = first_seen.map(|seen| seen.elapsed()).unwrap_or_default();
         let mut statuses = survey.statuses().await;
         if let Ok(status) = statuses.remove(&replica).ok_or(CheckError::NoMember(replica))? {
-            statuses
-                .retain(|_, other| other.as_ref().is_ok_and(|other| divergence(other).is_some()));
-            require_sound(&status, replica, statuses.into_keys().collect())?;
+            require_sound(&status, replica)?;
             require_uptime(&status, replica, observed)?;
             if has_rejoined(&status) && status.executed >= executed.0 {
                 first_seen.get_or_insert_with(Instant::now);
@@ -238,17 +232,16 @@ fn divergence(status: &NodeStatus) -> Option<u64> {
     status.since_start.and_then(|since| since.diverged_at).or(status.diverged_at)
 }
 
-/// `others` are the other replicas that report a divergence.
-fn require_sound(
-    status: &NodeStatus,
-    replica: ReplicaId,
-    others: Vec<ReplicaId>,
-) -> Result<(), CheckError> {
+fn has_fetched(status: &NodeStatus) -> bool {
+    status.since_start.is_some_and(|since| since.fetched.is_some())
+}
+
+fn require_sound(status: &NodeStatus, replica: ReplicaId) -> Result<(), CheckError> {
     if status.since_start.is_none() {
         return Err(CheckError::OldRelease(replica));
     }
     if let Some(seq) = divergence(status) {
-        return Err(CheckError::Diverged { replica, seq, others });
+        return Err(CheckError::Diverged { replica, seq });
     }
     if status.split.is_some() {
         return Err(CheckError::Split);
@@ -270,18 +263,17 @@ fn require_uptime(
 }
 
 /// What another replica says about the stable checkpoint of the checked one.
+///
+/// Any state that it has fetched may have skipped the very request on which the releases disagree.
 fn testimony_of(other: &NodeStatus, checked: &NodeStatus) -> Testimony {
-    // Unlike the checked replica, this one may have run for months. So we go by the record that its
-    // operator can dismiss.
-    if other.diverged || other.diverged_at.is_some() {
-        return Testimony::Diverged;
-    }
-    match other.since_start {
-        Some(since) if since.fetched >= Some(checked.stable) => Testimony::Fetched,
-        Some(_) if other.stable >= checked.stable => {
-            Testimony::Computed { has_other_release: other.version != checked.version }
-        }
-        Some(_) | None => Testimony::Missing,
+    if other.diverged || divergence(other).is_some() {
+        Testimony::Diverged
+    } else if has_fetched(other) {
+        Testimony::Fetched
+    } else if other.since_start.is_some() && other.stable >= checked.stable {
+        Testimony::Computed { has_other_release: other.version != checked.version }
+    } else {
+        Testimony::Missing
     }
 }
 
@@ -292,15 +284,15 @@ mod tests {
     use serde_json::{Value, json};
 
     fn judged(fields: Value) -> Result<(), CheckError> {
-        require_sound(&status_with(0, &fields), ReplicaId(0), Vec::new())
+        require_sound(&status_with(0, &fields), ReplicaId(0))
     }
 
     #[test]
     fn one_hostile_replica_cannot_stand_in_for_the_old_release() {
         let checked = status_with(0, &json!({ "version": "new", "stable": 256 }));
         let computed = |version| json!({ "version": version, "stable": 256, "since_start": {} });
-        let diverged = json!({ "stable": 256, "since_start": {}, "diverged_at": 256 });
-        let fetched = json!({ "stable": 384, "since_start": { "fetched": 256 } });
+        let diverged = json!({ "stable": 256, "since_start": { "diverged_at": 128 } });
+        let fetched = json!({ "stable": 256, "since_start": { "fetched": 128 } });
         let behind = json!({ "stable": 128, "since_start": {} });
         for (second, third, expected) in [
             (computed("new"), computed("new"), true),

@@ -62,7 +62,7 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     })
     .await;
     old.expect(4, "member verify 3");
-    assert!(old.expect(3, "member verify 2").contains("replica 3 reports a DIVERGENCE"));
+    assert!(old.expect(3, "member verify 2").contains("Replica 3 reports a divergence"));
     old.expect(2, "member verify 9");
 }
 
@@ -104,7 +104,7 @@ async fn check_does_not_succeed_by_outvoting_the_old_release() {
     let new = start_new_release(&cluster, &[0, 2, 3]);
     new.expect(0, "policy set names/ write-once --admin-key keys/admin-0.key");
 
-    assert!(new.expect(3, "member verify 2").contains("replica 1 reports a DIVERGENCE"));
+    assert!(new.expect(3, "member verify 2").contains("Replica 1 reports a divergence"));
 
     old.expect(4, "ledger follow check --once");
 }
