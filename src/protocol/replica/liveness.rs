@@ -242,6 +242,6 @@ impl Replica {
     #[cfg(feature = "testing")]
     pub fn assume_slow_links(&mut self, timeout: Span, response_time: Span) {
         self.watchdog.timeouts.assume_grown(timeout);
-        self.sync.sources.assume_slow(response_time, self.now.instant);
+        self.sync.sources.assume_slow(self.id, response_time, self.now.instant);
     }
 }

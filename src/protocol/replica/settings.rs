@@ -103,11 +103,12 @@ impl ReplicaSettings {
     /// replicas have these settings. `docs/spec/worst-case.md` derives each part.
     pub fn worst_case_wait(&self, epoch: &ActiveEpoch) -> Span {
         let faults = epoch.committee().faults() as u64;
-        let deadlines = self.max_timeout(epoch).times(DEADLINE_TIMEOUTS * (faults + 1));
-        let held_fetches = self.fetch_timeout.times(2 * KINDS.len() as u64 * faults);
-        let catching_up = self.view_change_timeout.plus(held_fetches);
+        let held_fetches = self.fetch_timeout.times(2).plus(self.status_interval.times(3));
+        let downloads = held_fetches.times(KINDS.len() as u64 * faults);
+        let catching_up = self.view_change_timeout.plus(downloads);
+        let lost_view = self.max_timeout(epoch).times(DEADLINE_TIMEOUTS).plus(catching_up);
         let missing_batch = self.view_change_timeout.halved();
-        CLIENT_RETRY.plus(deadlines).plus(catching_up.times(faults)).plus(missing_batch)
+        CLIENT_RETRY.plus(lost_view.times(faults + 1)).plus(missing_batch)
     }
 }
 

@@ -92,7 +92,7 @@ mod tests {
     fn assessed(settings: ReplicaSettings, fields: &Value) -> Heartbeats {
         let heartbeats = Heartbeats::new(settings);
         let members = Committee::new(4).expect("a valid size");
-        heartbeats.assess(&status_with(0, fields), members, Span::seconds(30));
+        heartbeats.assess(&status_with(0, fields), members, Span::seconds(40));
         heartbeats
     }
 
@@ -122,8 +122,8 @@ mod tests {
             standing(settings, &json!({ "active": false, "no_progress_ms": seconds * 1_000 }))
         };
         let usual = ReplicaSettings::default();
-        assert_eq!(waiting(usual, 30), ReplicaStanding::Serving);
-        assert_eq!(waiting(usual, 31), ReplicaStanding::Stuck);
+        assert_eq!(waiting(usual, 40), ReplicaStanding::Serving);
+        assert_eq!(waiting(usual, 41), ReplicaStanding::Stuck);
     }
 
     #[test]

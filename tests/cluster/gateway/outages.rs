@@ -295,8 +295,9 @@ async fn write_that_was_sent_into_a_partition_times_out_and_is_executed_later() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn liar_does_not_hide_an_outage_for_longer_than_view_changes_take() {
-    let mut cluster =
-        Cluster::create(builder(Parameters::default()).set("max_view_change_timeout", "2s"));
+    // These settings shorten the worst case to 17 seconds.
+    let builder = builder(Parameters::default()).set("max_view_change_timeout", "1s");
+    let mut cluster = Cluster::create(builder.set("fetch_timeout", "100ms"));
     let lies = start_lossy(&mut cluster, |sender, message| match message {
         Outgoing::Peer(.., message) => {
             sender.0 == 3 && !matches!(**message, PeerMessage::Status(_))

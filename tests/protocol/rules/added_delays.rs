@@ -20,10 +20,10 @@
 use crate::hostile_scene::{
     Attack, HONEST_CLIENT, HOSTILE_CLIENT, LATENCY, Scene, logged_decision,
 };
-use quorate_core::types::{Instant, ReplicaId, Seq, Span};
-use quorate_message::{Fetch, Marker, Parameters, PeerMessage};
+use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
+use quorate_message::{Fetch, Marker, Parameters, PeerMessage, StatusMessage};
 use quorate_replica::{Input, ReplicaSettings};
-use world::{Flight, World, put};
+use world::{Flight, R0, R1, R2, R3, World, put};
 
 /// The backups give a primary four seconds for a put, and the window must be full by then.
 const JUST_IN_TIME: Span = Span::milliseconds(3_980);
@@ -112,9 +112,11 @@ impl Term {
     /// Begins the next delay at the moment when the victim turns to a correct peer.
     fn on_escape(&self, fetch: &Fetch, world: &mut World, hostile: &[ReplicaId]) {
         match fetch {
-            Fetch::Decided(seq) if *seq <= self.checkpoint => self.close_fetches(world, hostile),
+            Fetch::Decided(seq) if *seq <= self.checkpoint => {
+                close_fetches(self.victim, world, hostile)
+            }
             Fetch::Part(..) => {
-                self.close_fetches(world, hostile);
+                close_fetches(self.victim, world, hostile);
 
                 // The primary's ordinary code has deleted the certificate, so we copy it from a backup.
                 let backup = ReplicaId(hostile.len() as u16);
@@ -125,14 +127,6 @@ impl Term {
         }
     }
 
-    /// The victim prefers peers with few open fetches, so markers declare the held ones lost.
-    fn close_fetches(&self, world: &mut World, hostile: &[ReplicaId]) {
-        let marker = Marker { status: world.now, ..Marker::default() };
-        for from in hostile {
-            world.inject(*from, self.victim, PeerMessage::Marker(marker));
-        }
-    }
-
     fn open_window(&mut self, world: &mut World) {
         let digest = world.node(self.primary).state_at(self.late_checkpoint.0).digest();
         let vote = world.checkpoint(self.primary, self.late_checkpoint.0, digest);
@@ -140,6 +134,21 @@ impl Term {
             world.inject(self.primary, to, PeerMessage::Checkpoint(vote.clone()));
         }
         self.phase = Phase::Silent;
+    }
+}
+
+/// The victim prefers peers with few open fetches, so markers declare the held ones lost.
+fn close_fetches(victim: ReplicaId, world: &mut World, hostile: &[ReplicaId]) {
+    let marker = Marker { status: world.now, ..Marker::default() };
+    for from in hostile {
+        world.inject(*from, victim, PeerMessage::Marker(marker));
+    }
+}
+
+/// The victim waits longer for a peer from which pieces of a large message arrive.
+fn trickle(victim: ReplicaId, world: &mut World, hostile: &[ReplicaId]) {
+    if world.now.0 % TRICKLE_INTERVAL.0 < LATENCY.0 {
+        hostile.iter().for_each(|from| world.input(victim, Input::Sending(*from)));
     }
 }
 
@@ -172,14 +181,7 @@ impl Attack for Term {
         if self.opens_window_at.is_some_and(|time| time <= world.now) {
             return self.open_window(world);
         }
-
-        // The victim waits longer for a peer from which pieces of a large message arrive.
-        let is_piece_due = world.now.0 % TRICKLE_INTERVAL.0 < LATENCY.0;
-        if is_piece_due {
-            for from in hostile {
-                world.input(self.victim, Input::Sending(*from));
-            }
-        }
+        trickle(self.victim, world, hostile);
     }
 }
 
@@ -210,15 +212,14 @@ impl Scene<Term> {
     }
 }
 
+/// With these settings, a primary proposes each of the hostile puts in a batch of its own.
+fn eager_settings() -> ReplicaSettings {
+    ReplicaSettings { eager_batches: 8, batching_delay: Span::ZERO, ..ReplicaSettings::default() }
+}
+
 /// Returns how long a put waits once the backups have it. A client asks them after half a second.
 fn wait_under_attack(size: u16, parameters: Parameters) -> Span {
-    // With these settings, a primary proposes each of the hostile puts in a batch of its own.
-    let settings = ReplicaSettings {
-        eager_batches: 8,
-        batching_delay: Span::ZERO,
-        ..ReplicaSettings::default()
-    };
-    let mut scene = Scene::new(size, parameters, settings);
+    let mut scene = Scene::new(size, parameters, eager_settings());
     scene.order_up_to(Seq(1), Span::milliseconds(500));
 
     let sent = scene.world.now;
@@ -257,4 +258,96 @@ fn two_parties_of_seven_delay_a_put_by_at_most_nineteen_seconds() {
     let wait = wait_under_attack(7, parameters);
     assert!(wait <= Span::milliseconds(18_500));
     assert!(wait > Span::milliseconds(17_300), "a step of the attack has lost its effect");
+}
+
+/// Prolongs the view of a correct primary, in which replica 1 may not prepare after a crash (OP-4).
+///
+/// The hostile replica withholds its votes on the batch of a checkpoint until just before the deadline,
+/// and then sends them only to the other two. Replica 1 now lags, and does not complain (VC-3) while
+/// the hostile one holds its fetches. The primary never complains, so the view goes on.
+struct LateVotes {
+    checkpoint: Seq,
+    votes: Vec<Flight>,
+    sends_votes_at: Instant,
+    own_status: Option<StatusMessage>,
+}
+
+impl Attack for LateVotes {
+    fn lets_pass(&mut self, flight: &mut Flight, world: &mut World, hostile: &[ReplicaId]) -> bool {
+        match (flight.from, flight.to, &mut flight.message) {
+            (_, R0, PeerMessage::Propose(proposal, _)) => proposal.body.seq <= self.checkpoint,
+            (_, R0, PeerMessage::Offer(_) | PeerMessage::Relay(_) | PeerMessage::Fetch(_)) => false,
+            (R1, _, PeerMessage::Fetch(Fetch::Decided(_) | Fetch::Part(..))) => {
+                close_fetches(R1, world, hostile);
+                true
+            }
+            (R0, R2 | R3, PeerMessage::Prepare(_) | PeerMessage::Commit(_)) => {
+                self.votes.push(flight.clone());
+                false
+            }
+            (R0, R1, PeerMessage::Status(status)) => {
+                status.stable = Seq::GENESIS;
+                self.own_status = Some(status.clone());
+                true
+            }
+            (R0, _, message) => {
+                matches!(message, PeerMessage::Status(_) | PeerMessage::Checkpoint(_))
+            }
+            _ => true,
+        }
+    }
+
+    fn act(&mut self, world: &mut World, hostile: &[ReplicaId]) {
+        if self.sends_votes_at <= world.now {
+            self.votes.drain(..).for_each(|vote| world.arrive(vote));
+            if let Some(status) = self.own_status.take() {
+                let slots = Default::default();
+                let ahead = StatusMessage { executed: self.checkpoint, slots, ..status };
+                world.inject(R0, R1, PeerMessage::Status(ahead));
+            }
+        }
+        trickle(R1, world, hostile);
+    }
+}
+
+/// The worst case must count a lagging replica in each lost view, also in that of a correct primary.
+#[test]
+#[ignore = "slow without optimization"]
+fn crash_and_two_lagging_replicas_stay_within_the_worst_case() {
+    let ceiling = Some(Span::seconds(1));
+    let settings = ReplicaSettings { max_view_change_timeout: ceiling, ..eager_settings() };
+    let mut scene = Scene::new(4, Parameters::default(), settings);
+    scene.order_up_to(Seq(1), Span::milliseconds(500));
+
+    // We begin in the last view before the hostile one, just before a checkpoint.
+    for (from, to) in [(R0, R2), (R0, R3), (R1, R2), (R1, R3)] {
+        scene.world.inject(from, to, PeerMessage::Complaint(View(3)));
+    }
+    scene.pass(Span::milliseconds(500));
+    let checkpoint = Seq(Parameters::default().checkpoint_interval);
+    scene.order_up_to(Seq(checkpoint.0 - 1), LATENCY.times(6));
+    scene.pass(Span::milliseconds(50));
+    scene.world.restart(R1);
+    scene.pass(Span::milliseconds(1_500));
+
+    let sends_votes_at = scene.world.now.plus(Span::milliseconds(3_985));
+    scene.attack =
+        Some(LateVotes { checkpoint, votes: Vec::new(), sends_votes_at, own_status: None });
+    scene.put(HOSTILE_CLIENT);
+    scene.pass(LATENCY);
+    let sent = scene.world.now;
+    let number = scene.next_number(HONEST_CLIENT);
+    for to in [R1, R2, R3] {
+        scene.world.submit(&scene.world.write(HONEST_CLIENT, number), to);
+    }
+    while scene.world.replica(3).view() == View(3) {
+        assert!(scene.world.now.since(sent) < Span::seconds(30), "the view has no end");
+        scene.pass(LATENCY);
+    }
+    let mut scene = scene.for_next_attack();
+    scene.begin_term(R0, R3);
+    let wait = scene.await_honest_put(number).since(sent);
+
+    assert!(wait <= settings.worst_case_wait(&scene.world.epoch));
+    assert!(wait > Span::seconds(12), "a step of the attack has lost its effect: {wait}");
 }

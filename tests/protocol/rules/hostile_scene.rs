@@ -47,6 +47,11 @@ impl<A: Attack> Scene<A> {
         Scene { world, hostile, numbers: [0; 2], attack: None }
     }
 
+    /// Ends the attack, so that one of another kind can follow.
+    pub fn for_next_attack<B>(self) -> Scene<B> {
+        Scene { world: self.world, hostile: self.hostile, numbers: self.numbers, attack: None }
+    }
+
     pub fn pass(&mut self, span: Span) {
         let end = self.world.now.plus(span);
         while self.world.now < end {

@@ -7,7 +7,7 @@ use quorate_replica::{Input, ReplicaSettings};
 use world::{Cluster, Flight, R1, R3, World};
 
 /// The figure of the threat model, without the time until a client turns to the backups.
-const WORST_CASE: Span = Span::milliseconds(29_500);
+const WORST_CASE: Span = Span::milliseconds(39_300);
 
 /// The hostile replica keeps talking, but casts no vote on any batch.
 struct Abstention {
@@ -49,17 +49,17 @@ fn ceiling_and_worst_case_follow_from_the_members_and_the_settings() {
     let usual = ReplicaSettings::default();
     let fast = ReplicaSettings { max_view_change_timeout: Some(Span::seconds(1)), ..usual };
     let patient = ReplicaSettings { view_change_timeout: Span::seconds(5), ..usual };
-    for (replicas, settings, ceiling, worst_case) in [
-        (4, usual, 3, 30),
-        (4, fast, 1, 14),
-        (4, patient, 5, 52),
-        (7, usual, 6, 91),
-        (7, fast, 1, 31),
-        (10, usual, 9, 184),
+    for (replicas, settings, ceiling, worst_case_ms) in [
+        (4, usual, 3, 39_800),
+        (4, fast, 1, 23_800),
+        (4, patient, 5, 65_800),
+        (7, usual, 6, 114_400),
+        (7, fast, 1, 54_400),
+        (10, usual, 9, 225_800),
     ] {
         let epoch = Cluster::new(replicas, 1, Parameters::default()).epoch;
         assert_eq!(settings.max_timeout(&epoch), Span::seconds(ceiling));
-        assert_eq!(settings.worst_case_wait(&epoch), Span::seconds(worst_case));
+        assert_eq!(settings.worst_case_wait(&epoch), Span::milliseconds(worst_case_ms));
     }
 }
 

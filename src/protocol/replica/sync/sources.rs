@@ -229,8 +229,8 @@ impl Sources {
 
     /// Continues as if each peer's last response had taken this long.
     #[cfg(feature = "testing")]
-    pub(crate) fn assume_slow(&mut self, response_time: Span, now: Instant) {
-        for peer in self.members.replicas() {
+    pub(crate) fn assume_slow(&mut self, own: ReplicaId, response_time: Span, now: Instant) {
+        for peer in self.members.replicas().filter(|peer| *peer != own) {
             let source = self.sources.entry(peer).or_default();
             source.remember(response_time.min(self.patience.limit), now);
         }
@@ -316,7 +316,7 @@ impl Sources {
             return;
         }
 
-        // A marker waits behind all data on the link. So a quick one shows that the link is fast,
+        // A marker waits behind all data on the link. So a fresh one shows that the link is fast,
         // and that a slow response had another cause, such as a pause of the peer.
         source.response_time = source.response_time.min(now.since(marker.status));
         let lost = Vec::from_iter(source.open.extract_if(.., |open| open.asked < marker.status));
