@@ -113,6 +113,9 @@ pub fn enter_queue(name: &[u8], lease: LeaseId, value: &[u8]) -> KvOperation {
 }
 
 /// All keys under a name, the oldest first.
+///
+/// Each of them counts as an entry, whatever its name and its lease. etcd does the same, and other
+/// recipes name their keys differently, so a lock that skipped some keys could get two holders.
 pub fn queue(name: &[u8]) -> Range {
     let sort = Some(Sort { by: Field::Created, is_descending: false });
     Range { sort, ..Range::of(KeyRange::prefix([name, b"/"].concat())) }
@@ -125,11 +128,6 @@ pub fn newest_in_queue(name: &[u8], created: u64) -> Range {
     Range { sort, filter, limit: 4, ..queue(name) }
 }
 
-/// Whether an item is an entry in the queue of a lock. Other keys may have the same beginning.
-pub fn is_in_queue(name: &[u8], item: &Item) -> bool {
-    item.lease != LeaseId::NONE && *item.key == *key_in_queue(name, item.lease)
-}
-
 /// The place of a key in a queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Place {
@@ -137,6 +135,8 @@ pub enum Place {
     First {
         /// The revision at which the key was created: the fencing token.
         created: u64,
+        /// The revision at which the queue was read.
+        revision: u64,
     },
     /// Another key is before this one.
     Behind {
@@ -153,30 +153,28 @@ pub enum Place {
 
 impl Place {
     /// Finds a key among the items that [`queue`] returned at a revision.
-    pub fn of(name: &[u8], key: &[u8], items: &[Item], revision: u64) -> Place {
-        let mut before: Option<&Item> = None;
-        for item in items.iter().filter(|item| is_in_queue(name, item)) {
-            if *item.key == *key {
-                return before.map_or(Place::First { created: item.created }, |before| {
-                    Place::Behind { key: before.key.clone(), created: before.created, revision }
-                });
+    pub fn of(key: &[u8], items: &[Item], revision: u64) -> Place {
+        let Some(index) = items.iter().position(|item| *item.key == *key) else {
+            return Place::Nowhere;
+        };
+        match items[..index].last() {
+            None => Place::First { created: items[index].created, revision },
+            Some(before) => {
+                Place::Behind { key: before.key.clone(), created: before.created, revision }
             }
-            before = Some(item);
         }
-        Place::Nowhere
     }
 
     /// Finds a key among the items that [`newest_in_queue`] returned. None if only the whole queue
     /// can tell.
     pub fn among_newest(
-        name: &[u8],
         key: &[u8],
         mut items: Vec<Item>,
         has_older: bool,
         revision: u64,
     ) -> Option<Place> {
         items.sort_by(|one, other| (one.created, &one.key).cmp(&(other.created, &other.key)));
-        match Place::of(name, key, &items, revision) {
+        match Place::of(key, &items, revision) {
             Place::First { .. } if has_older => None,
             Place::Nowhere => None,
             place => Some(place),
@@ -243,7 +241,6 @@ mod tests {
         };
         let place = |lease, has_older| {
             Place::among_newest(
-                b"q",
                 &item(lease).key,
                 vec![item(LeaseId(3)), item(LeaseId(2))],
                 has_older,
@@ -254,7 +251,7 @@ mod tests {
             place(LeaseId(3), true),
             Some(Place::Behind { key: item(LeaseId(2)).key, created: 2, revision: 9 })
         );
-        assert_eq!(place(LeaseId(2), false), Some(Place::First { created: 2 }));
+        assert_eq!(place(LeaseId(2), false), Some(Place::First { created: 2, revision: 9 }));
         assert_eq!((place(LeaseId(2), true), place(LeaseId(4), false)), (None, None));
     }
 

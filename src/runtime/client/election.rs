@@ -2,7 +2,7 @@
 
 use super::{Error, KeyValueClient, Lock, ReadMode, Watch};
 use quorate_kv::{Item, KvRefusal, Range};
-use quorate_session::lease::{is_in_queue, queue};
+use quorate_session::lease::queue;
 use std::time::Duration;
 
 /// An election. Its leader is the client that holds the [`Lock`] of the same name.
@@ -43,18 +43,8 @@ impl Election {
 
     /// The key and value of the leader, if there is one. [`Item::created`] is its fencing token.
     pub async fn leader(&self) -> Result<Option<Item>, Error> {
-        let Election { client, name } = self;
-        // The first key under the election's prefix is usually the leader. But unrelated keys may
-        // share that prefix, and if the first key is one of those, we read the whole range.
-        for range in [Range { limit: 1, ..queue(name) }, queue(name)] {
-            let items = client.range(range, ReadMode::Quorum).await?.found.items;
-            let is_empty = items.is_empty();
-            let leader = items.into_iter().find(|item| is_in_queue(name, item));
-            if leader.is_some() || is_empty {
-                return Ok(leader);
-            }
-        }
-        Ok(None)
+        let first = Range { limit: 1, ..queue(&self.name) };
+        Ok(self.client.range(first, ReadMode::Quorum).await?.found.items.pop())
     }
 
     /// Follows the leaders, beginning with the current one.

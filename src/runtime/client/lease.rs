@@ -1,10 +1,11 @@
 //! Leases that are renewed in the background, and locks.
 
 use super::error::Error;
-use super::{KeyValueClient, ReadMode, Written};
+use super::{KeyValueClient, ReadMode};
 use quorate_core::types::{Instant, Span};
 use quorate_kv::{
-    Content, Item, KvOperation, KvOutcome, KvRefusal, LeaseId, LeaseOperation, Put, Range,
+    Action, Compare, Content, Item, KvOutcome, KvRefusal, LeaseId, LeaseOperation, Put, Range,
+    Relation, Target,
 };
 use quorate_session::lease::{
     LeaseTime, Place, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
@@ -190,22 +191,11 @@ pub struct Lock {
 quorate_core::debug_as_name!(Lock);
 
 impl KeyValueClient {
-    /// Retries an operation until a quorum answers. It must be harmless to execute the operation
-    /// more than once.
-    async fn execute_persistently(
-        &self,
-        operation: &KvOperation,
-    ) -> Result<(Written, KvOutcome), Error> {
-        loop {
-            match self.execute(operation.clone()).await {
-                Err(error) if error.is_outage() => tokio::time::sleep(RETRY_PAUSE).await,
-                other => return other,
-            }
-        }
-    }
-
     /// Joins the queue of waiters for the lock `name`, by writing a key that is attached to
     /// `lease`.
+    ///
+    /// An attempt whose outcome is unknown may still be executed, even after a later attempt's key
+    /// was deleted. So only a caller that ends the lease together with the lock may try again.
     #[doc(hidden)]
     pub async fn enter_queue(
         &self,
@@ -213,7 +203,7 @@ impl KeyValueClient {
         lease: LeaseId,
         value: &[u8],
     ) -> Result<QueueEntry, Error> {
-        let (at, created) = self.execute_persistently(&enter_queue(name, lease, value)).await?;
+        let (at, created) = self.execute(enter_queue(name, lease, value)).await?;
         let KvOutcome::Txn(blocks) = created else { return Err(Error::Unreadable) };
         let is_new = blocks.iter().any(|block| block.has_matched);
         Ok(QueueEntry { key: key_in_queue(name, lease), revision: at.revision, is_new })
@@ -233,25 +223,23 @@ impl KeyValueClient {
     }
 
     async fn read_place(&self, name: &[u8], entry: &QueueEntry) -> Result<Place, Error> {
+        // We read at a fixed revision, because the place names that revision, and a gateway's
+        // callers use it as a fencing token. Such a read also never needs consensus (RD-9), however
+        // often the queue changes.
         let revision = self.revision().await?;
-        let head = Range { limit: SHORT_QUEUE, sort: None, content: Content::Keys, ..queue(name) };
-        let mut head = self.range(head, ReadMode::Quorum).await?.found;
-        if head.next.is_none() {
-            head.items.sort_by_key(|item| item.created);
-            return Ok(Place::of(name, &entry.key, &head.items, revision));
-        }
-        // A long queue changes so often that the replicas' latest answers rarely match. The read
-        // would then fall back to consensus, where it counts against the client's rate limit
-        // (WK-2). So we read at a fixed revision, which never needs consensus (RD-9).
         let read = |range| {
             self.range(Range { revision, content: Content::Keys, ..range }, ReadMode::Quorum)
         };
+
+        let mut head = read(Range { limit: SHORT_QUEUE, sort: None, ..queue(name) }).await?.found;
+        if head.next.is_none() {
+            head.items.sort_by_key(|item| item.created);
+            return Ok(Place::of(&entry.key, &head.items, revision));
+        }
         let newest = read(newest_in_queue(name, entry.revision)).await?.found;
-        match Place::among_newest(name, &entry.key, newest.items, newest.next.is_some(), revision) {
+        match Place::among_newest(&entry.key, newest.items, newest.next.is_some(), revision) {
             Some(place) => Ok(place),
-            None => {
-                Ok(Place::of(name, &entry.key, &read(queue(name)).await?.found.items, revision))
-            }
+            None => Ok(Place::of(&entry.key, &read(queue(name)).await?.found.items, revision)),
         }
     }
 
@@ -274,10 +262,15 @@ impl KeyValueClient {
         lease: LeaseId,
         value: &[u8],
     ) -> Result<(Vec<u8>, u64), Error> {
-        let entry = self.enter_queue(name, lease, value).await?;
+        let entry = loop {
+            match self.enter_queue(name, lease, value).await {
+                Err(error) if error.is_outage() => tokio::time::sleep(RETRY_PAUSE).await,
+                entry => break entry?,
+            }
+        };
         loop {
             match self.place_in_queue(name, &entry).await? {
-                Place::First { created } => return Ok((entry.key, created)),
+                Place::First { created, .. } => return Ok((entry.key, created)),
                 Place::Behind { key, revision, .. } => self.await_change(&key, revision).await?,
                 Place::Nowhere => return Err(Error::Service(KvRefusal::NoLease { lease })),
             }
@@ -337,11 +330,11 @@ impl Lock {
         }
     }
 
-    /// Waits until the key of this holder is deleted, or detached from the lease.
+    /// Waits until the key of this holder is deleted.
     async fn await_removal(&self) -> Result<(), Error> {
-        let Lease { client, id, .. } = &self.lease;
+        let client = &self.lease.client;
         let mut changes = client.watch(KeyRange::single(&self.key)).await?;
-        let is_own = |item: Item| (item.created, item.lease) == (self.token, *id);
+        let is_own = |item: Item| item.created == self.token;
         while client.get(&self.key).await?.found.is_some_and(is_own) {
             changes.next().await?;
         }
@@ -355,13 +348,21 @@ impl Lock {
     }
 
     /// The key that represents this holder of the lock. To change its value, use only
-    /// [`Lease::put`], because the lock is lost if the key is no longer attached to the lease.
+    /// [`Lease::put`], because a key without the lease would hold the lock for ever if this
+    /// process died.
     pub fn key(&self) -> &[u8] {
         &self.key
     }
 
     /// Releases the lock.
     pub async fn unlock(self) -> Result<(), Error> {
-        self.lease.revoke().await
+        // A plain write may have detached the key, which would then outlive the lease.
+        let keys = KeyRange::single(&self.key);
+        let is_own =
+            Compare { keys, target: Target::Created(self.token), relation: Relation::Equal };
+        let client = self.lease.client.clone();
+        let deletion = client.txn().when(is_own).then(Action::delete(&self.key)).commit();
+        let (revoked, deleted) = tokio::join!(self.lease.revoke(), deletion);
+        revoked.and(deleted.map(|_| ()))
     }
 }

@@ -164,6 +164,22 @@ async fn holder_with_deleted_key_has_lost_the_lock() {
     within("the holder notices the loss", lost).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holder_that_overwrites_its_key_without_the_lease_keeps_the_lock_until_it_unlocks() {
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let client = cluster.client(0).await;
+    let lock = client.lock(b"a", b"", TEST_TIMEOUT).await.expect("the lock");
+    client.put(lock.key(), b"host-1").await.expect("written");
+
+    let mut next = std::pin::pin!(client.lock(b"a", b"", TEST_TIMEOUT));
+    let early = tokio::time::timeout(Duration::from_millis(500), &mut next).await;
+    assert!(early.is_err(), "two holders");
+    let leader = client.election("a").leader().await.expect("read").expect("a leader");
+    assert_eq!(leader.created, lock.token());
+    lock.unlock().await.expect("released");
+    within("the next client gets the lock", next).await.expect("the lock");
+}
+
 /// Each holder must have a higher token, and no other holder beside it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_has_one_holder_at_a_time() {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc/codes"
@@ -22,6 +24,7 @@ func TestLock(t *testing.T) {
 	t.Parallel()
 	tests := lock.tests()
 	tests["RevisionShowsPreviousHolder"] = testRevisionShowsPreviousHolder
+	tests["RevisionIsAFencingToken"] = testRevisionIsAFencingToken
 	tests["ExcludesClientLibrary"] = testExcludesClientLibrary
 	tests["ErrorOfWaiterWithoutLease"] = testErrorOfWaiterWithoutLease
 	tests["UnlockWithoutKey"] = testUnlockWithoutKey
@@ -43,6 +46,42 @@ func testRevisionShowsPreviousHolder(f *fixture) {
 	f.check(held.release(f.ctx, f.a))
 	if revision := <-revisions; revision <= written.Header.Revision {
 		f.Errorf("the lock has the revision %d, but its previous holder wrote at %d", revision, written.Header.Revision)
+	}
+}
+
+// The caller must hold the lock at the revision of the response, even if its lease ends during the call.
+// Otherwise it could get a higher token than the next holder.
+func testRevisionIsAFencingToken(f *fixture) {
+	var duration time.Duration
+	for round := range 60 {
+		lease := f.grant(longTTL)
+		revoked := make(chan error, 1)
+		delay := duration * time.Duration(round%10) / 10
+		revoke := func() {
+			_, err := f.b.Revoke(f.ctx, clientv3.LeaseID(lease))
+			revoked <- err
+		}
+
+		// Every tenth call is left alone, and shows how long a call takes at present.
+		if delay > 0 {
+			time.AfterFunc(delay, revoke)
+		}
+		began := time.Now()
+		response, failure := f.a.locks.Lock(f.ctx, &v3lockpb.LockRequest{Name: f.name, Lease: lease})
+		if delay == 0 {
+			f.check(failure)
+			duration = time.Since(began)
+			revoke()
+		}
+		f.check(<-revoked)
+
+		if failure == nil {
+			then, err := f.b.Get(f.ctx, string(response.Key), clientv3.WithRev(response.Header.Revision))
+			f.check(err)
+			if then.Count == 0 {
+				f.Errorf("%s did not exist at the revision %d of its response", response.Key, response.Header.Revision)
+			}
+		}
 	}
 }
 

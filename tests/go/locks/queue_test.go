@@ -3,6 +3,7 @@ package locks
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"sync"
@@ -50,6 +51,7 @@ func (s service) tests() map[string]func(*fixture) {
 		"WaiterCancels":     s.testWaiterCancels,
 		"HolderAsksAgain":   s.testHolderAsksAgain,
 		"ReleaseIsRepeated": s.testReleaseIsRepeated,
+		"EveryKeyExcludes":  s.testEveryKeyExcludes,
 		"NamesAreSeparate":  s.testNamesAreSeparate,
 		"WithoutLease":      s.testWithoutLease,
 		"UnknownLease":      s.testUnknownLease,
@@ -189,6 +191,26 @@ func (s service) testWaiterLosesLease(f *fixture, lease mortalLease) {
 	<-lost.done
 	if lost.err == nil && !(f.isEtcd && s.etcdIgnoresLostLease) {
 		f.Error("a waiter without a lease was told that it holds the name")
+	}
+}
+
+// Other recipes name their keys differently, and a holder may overwrite its key without its lease.
+func (s service) testEveryKeyExcludes(f *fixture) {
+	name, lease := string(f.name), f.grant(longTTL)
+	for key, keyLease := range map[string]int64{
+		f.keyOf(lease):                    0,
+		fmt.Sprintf("%s/%d", name, lease): lease,
+		name + "/-1a":                     lease,
+		name + "/inner/1a":                lease,
+	} {
+		_, err := f.a.Put(f.ctx, key, "", clientv3.WithLease(clientv3.LeaseID(keyLease)))
+		f.check(err)
+		next := s.enqueue(f, f.b, f.grant(longTTL))
+		handOver(f, holding{key, func(ctx context.Context, c client) error {
+			_, err := c.Delete(ctx, key)
+			return err
+		}}, f.a, next)
+		f.check(next.release(f.ctx, f.a))
 	}
 }
 

@@ -82,7 +82,6 @@ transitions! {
         ReleaseStartsAgain,
         ProclaimerHasNotLed,
         ObserverOutlastsAFailure,
-        ObserverSkipsOtherKeys,
         WaiterFollowsOneWithItsLease,
         WaiterEntersAfterItsCallerHasGone,
         UntakenLockIsGivenBack,

@@ -114,9 +114,9 @@ impl World {
         }
         let wait = (renewals <= MAX_RENEWALS).then_some(LockStep::Wait { renewals, time });
         let key = key_in_queue(NAME, lease_of(client));
-        let place = (renewals > 0).then(|| Place::of(NAME, &key, last.items(), *revision));
+        let place = (renewals > 0).then(|| Place::of(&key, last.items(), *revision));
         let next = match place {
-            Some(Place::First { created }) if time.is_held(self.now) => {
+            Some(Place::First { created, .. }) if time.is_held(self.now) => {
                 self.record_holder(Holder { client, token: created, until: time.held_until() });
                 self.links.random.in_thousand(RELEASING).then_some(LockStep::Release)
             }

@@ -10,15 +10,8 @@ use crate::state_machine::{Answer, CallId, PAUSE, Question, Reply};
 use bytes::Bytes;
 use quorate_client::Error;
 use quorate_kv::{Action, Item, KvOperation, KvOutcome, Range};
-use quorate_session::lease::{is_in_queue, queue};
+use quorate_session::lease::queue;
 use tonic::Status;
-
-enum Stage {
-    ReadingOldestKey,
-    /// The oldest key under the name belongs to no candidate.
-    ReadingAllKeys,
-    AwaitingChange(Trigger),
-}
 
 pub(in crate::state_machine) struct Observer {
     call: CallId,
@@ -26,12 +19,13 @@ pub(in crate::state_machine) struct Observer {
     is_stream: bool,
     /// When the key that was sent last had been modified.
     sent: Option<u64>,
-    stage: Stage,
+    /// None while it reads the first key.
+    trigger: Option<Trigger>,
 }
 
 impl Observer {
     pub(crate) fn once(call: CallId, name: Bytes) -> Observer {
-        Observer { call, name, is_stream: false, sent: None, stage: Stage::ReadingOldestKey }
+        Observer { call, name, is_stream: false, sent: None, trigger: None }
     }
 
     pub(crate) fn for_ever(call: CallId, name: Bytes) -> Observer {
@@ -40,9 +34,9 @@ impl Observer {
 
     pub(crate) fn on_event(&mut self, event: Event, shared: &mut Shared) -> Next {
         match event {
-            Event::Start | Event::Timer => self.read(Stage::ReadingOldestKey, shared),
+            Event::Start | Event::Timer => self.read(shared),
             Event::Reply(Reply::Executed(revision, KvOutcome::Range { items, .. })) => {
-                self.on_keys(revision, items.0, shared)
+                self.on_leader(revision, items.0.into_iter().next(), shared)
             }
             Event::Reply(_) => Next::refuse(errors::unexpected()),
             Event::Failed(error) if self.is_stream && !matches!(error, Error::Service(_)) => {
@@ -55,29 +49,21 @@ impl Observer {
         }
     }
 
-    fn read(&mut self, stage: Stage, shared: &mut Shared) -> Next {
-        let limit = if matches!(stage, Stage::ReadingOldestKey) { 1 } else { 0 };
-        let read = KvOperation::Do(Action::Range(Range { limit, ..queue(&self.name) }));
+    fn read(&mut self, shared: &mut Shared) -> Next {
+        let read = KvOperation::Do(Action::Range(Range { limit: 1, ..queue(&self.name) }));
         shared.context.ask(Actor::Call(self.call), Question::Order(read));
-        self.stage = stage;
+        self.trigger = None;
         Next::Wait
     }
 
-    fn on_keys(&mut self, revision: u64, items: Vec<Item>, shared: &mut Shared) -> Next {
-        let may_have_more = !items.is_empty() && matches!(self.stage, Stage::ReadingOldestKey);
-        let leader = items.into_iter().find(|item| is_in_queue(&self.name, item));
-        if leader.is_none() && may_have_more {
-            Transition::ObserverSkipsOtherKeys.note();
-            return self.read(Stage::ReadingAllKeys, shared);
-        }
+    fn on_leader(&mut self, revision: u64, leader: Option<Item>, shared: &mut Shared) -> Next {
         if !self.is_stream {
             return match leader {
                 Some(leader) => Next::Answer(Answer::Leader(revision, key_value(leader))),
                 None => Next::refuse(Status::unknown("election: no leader")),
             };
         }
-        self.stage =
-            Stage::AwaitingChange(Trigger { keys: queue(&self.name).keys, after: revision });
+        self.trigger = Some(Trigger { keys: queue(&self.name).keys, after: revision });
         let Some(leader) = leader.filter(|leader| self.sent != Some(leader.modified)) else {
             return self.await_change(shared);
         };
@@ -89,10 +75,8 @@ impl Observer {
     }
 
     fn await_change(&mut self, shared: &mut Shared) -> Next {
-        match &self.stage {
-            Stage::AwaitingChange(trigger) if trigger.poll(self.call, shared) => {
-                self.read(Stage::ReadingOldestKey, shared)
-            }
+        match &self.trigger {
+            Some(trigger) if trigger.poll(self.call, shared) => self.read(shared),
             _ => Next::Wait,
         }
     }

@@ -67,10 +67,6 @@ enum Stage {
     },
     ReadingItsPlace,
     Behind(Trigger),
-    /// It leads, and waits for the latest revision.
-    Checking {
-        created: u64,
-    },
     /// Its caller has not taken the answer yet.
     Told,
     Leaving {
@@ -154,13 +150,8 @@ impl Waiter {
                 self.on_place(place, shared)
             }
             (Stage::Behind(_), Event::FeedFound | Event::Woken(_)) => self.await_change(shared),
-            (Stage::Checking { created }, Event::Checked(check)) => {
-                self.tell(*created, check.confirmed.latest, &mut shared.context)
-            }
             // It waits out an outage, in which its lease may end.
-            (Stage::Behind(_) | Stage::Checking { .. }, Event::Failed(error))
-                if !errors::is_final(&error) =>
-            {
+            (Stage::Behind(_), Event::Failed(error)) if !errors::is_final(&error) => {
                 self.read_place(Readers::Woken, shared)
             }
             (_, Event::Failed(error)) => self.fail(without_code(errors::of(&error)), shared),
@@ -190,10 +181,7 @@ impl Waiter {
     fn on_place(&mut self, place: Place, shared: &mut Shared) {
         shared.queues.stop_reading(self.call, &mut shared.context);
         match place {
-            Place::First { created } => {
-                self.stage = Stage::Checking { created };
-                shared.checks.request(Actor::Call(self.call), &mut shared.context);
-            }
+            Place::First { created, revision } => self.tell(created, revision, &mut shared.context),
             Place::Behind { key, revision, .. } => {
                 self.stage =
                     Stage::Behind(Trigger { keys: KeyRange::single(key), after: revision });
@@ -213,6 +201,8 @@ impl Waiter {
         }
     }
 
+    /// The revision must be the one at which the key was seen to lead. At any later one, its lease
+    /// may have ended, and the caller would get a higher fencing token than the next holder.
     fn tell(&mut self, created: u64, revision: u64, context: &mut Context) {
         self.stage = Stage::Told;
         let key = self.entry().key.clone().into();

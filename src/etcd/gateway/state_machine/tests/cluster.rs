@@ -190,7 +190,7 @@ impl Cluster {
                 Reply::Entered(QueueEntry { key, revision: self.now().latest, is_new })
             }
             Question::Place { name, entry } => {
-                Reply::Placed(Place::of(name, &entry.key, &self.items(queue(name)), latest))
+                Reply::Placed(Place::of(&entry.key, &self.items(queue(name)), latest))
             }
             Question::Reached => Reply::Reached(latest),
             Question::Probe => Reply::Probed {

@@ -20,11 +20,10 @@ const NAMES: [&str; 4] = ["lock", "lock", "lock", "lock2"];
 const LEASES: [LeaseId; 3] = [LeaseId(1), LeaseId(2), LeaseId(3)];
 const UNKNOWN_LEASE: LeaseId = LeaseId(9);
 
-/// Of the keys `NAME/LEASE`, the one that was created first.
+/// Of all keys under `NAME/`, the one that was created first.
 fn leader(name: &[u8], revision: u64, cluster: &Cluster) -> Option<Item> {
-    let mut items = cluster.items(Range { revision, ..Range::of(KeyRange::prefix(name)) });
-    items.retain(|item| *item.key == *key_in_queue(name, item.lease));
-    items.into_iter().min_by_key(|item| item.created)
+    let keys = KeyRange::prefix([name, b"/"].concat());
+    cluster.items(Range { revision, ..Range::of(keys) }).into_iter().min_by_key(|item| item.created)
 }
 
 pub(super) fn any_call(cluster: &Cluster, random: &mut Random) -> Call {
@@ -88,10 +87,13 @@ impl Locks {
         let name = random.one_of(&NAMES).as_bytes();
         let lease = random.one_of(&LEASES);
         let key = key_in_queue(name, lease);
-        let operation = match random.below(8) {
-            0 => KvOperation::put(&[name, b"/other"].concat(), b"no candidate"),
-            1 => KvOperation::Lease(LeaseOperation::Revoke(lease)),
-            2..5 => KvOperation::delete(&key),
+        let other = [name, b"/other"].concat();
+        let operation = match random.below(20) {
+            0 => KvOperation::put(&other, b"of another recipe"),
+            1..3 => KvOperation::delete(&other),
+            3 if cluster.item(&key, 0).is_some() => KvOperation::put(&key, b"without its lease"),
+            3..6 => KvOperation::Lease(LeaseOperation::Revoke(lease)),
+            6..13 => KvOperation::delete(&key),
             _ => enter_queue(name, lease, b"elsewhere"),
         };
         narrate!("after revision {}, another client does {operation:?}", cluster.now().latest);
@@ -147,8 +149,9 @@ impl Locks {
         for event in cluster.events(&KeyRange::all(), before, cluster.now().latest) {
             let LockCall { call, ended, .. } = &self.calls[&id];
             let is_allowed = match (call, &event.previous, &event.item) {
-                (Call::Lead { lease, value, .. }, _, Some(new)) => {
-                    new.lease == *lease && *new.value == **value
+                (Call::Lead { lease, value, .. }, old, Some(new)) => {
+                    let lease = old.as_ref().map_or(*lease, |old| old.lease);
+                    new.lease == lease && *new.value == **value
                 }
                 (Call::Lead { name, .. }, Some(deleted), None) => {
                     let has_led = leader(name, before, cluster).as_ref() == Some(deleted);
@@ -203,8 +206,8 @@ impl Locks {
             match (&call.call, call.ended) {
                 (Call::Lead { name, lease, .. }, None) => {
                     // As in etcd, a waiter may notice the loss of its own key only when it is next.
-                    let is_behind =
-                        leader(name, 0, cluster).is_some_and(|first| first.lease != *lease);
+                    let is_behind = leader(name, 0, cluster)
+                        .is_some_and(|first| *first.key != *key_in_queue(name, *lease));
                     require!(is_behind, "{id:?} waits for nobody");
                 }
                 (Call::Lead { name, .. }, Some(_)) => {
@@ -231,11 +234,12 @@ impl LockCall {
         match (&self.call, answer) {
             (Call::Lead { .. }, Answer::Queued) => self.entry.is_some() && !self.is_queued,
             (Call::Lead { name, lease, .. }, Answer::Leads { key, created, revision }) => {
-                let mut leaders =
-                    (began + 1..=*revision).filter_map(|then| leader(name, then, cluster));
+                // Applications use the revision as a fencing token, so the key must lead right then.
+                let first = leader(name, *revision, cluster);
                 self.is_queued
+                    && *revision > began
                     && **key == *key_in_queue(name, *lease)
-                    && leaders.any(|first| *first.key == **key && first.created == *created)
+                    && first.is_some_and(|first| *first.key == **key && first.created == *created)
             }
             (Call::Leader { name } | Call::Observe { name }, Answer::Leader(revision, told)) => {
                 let first = leader(name, *revision, cluster)
