@@ -17,9 +17,11 @@
 //! Do not use them.
 
 mod ed25519;
+mod erasure;
 mod voting;
 
 pub use ed25519::Ed25519;
+pub use erasure::erasing_stack;
 pub use voting::{SignerFactory, VotingSecret, ed25519_signer};
 
 use crate::hex::unhex;
@@ -232,13 +234,14 @@ impl<S: Scheme + ?Sized> Scheme for Arc<S> {
 
 /// A private Ed25519 key. Erased from memory when dropped, and never printed.
 pub struct SecretKey {
-    key: ed25519_dalek::SigningKey,
+    /// In a box, because each move would otherwise leave a copy behind.
+    key: Box<ed25519_dalek::SigningKey>,
 }
 
 impl SecretKey {
     /// The key with this seed, which must come from a secure random source.
     pub fn from_seed(seed: &[u8; 32]) -> SecretKey {
-        SecretKey { key: ed25519_dalek::SigningKey::from_bytes(seed) }
+        erasing_stack(|| SecretKey { key: Box::new(ed25519_dalek::SigningKey::from_bytes(seed)) })
     }
 
     /// The public key.
@@ -247,8 +250,8 @@ impl SecretKey {
     }
 
     /// The seed of the key.
-    pub fn seed(&self) -> Zeroizing<[u8; 32]> {
-        Zeroizing::new(self.key.to_bytes())
+    pub fn seed(&self) -> &[u8; 32] {
+        self.key.as_bytes()
     }
 
     /// Encodes the key as PKCS#8 in PEM, which OpenSSL reads.
@@ -263,9 +266,10 @@ impl SecretKey {
 
     /// Decodes a key from PKCS#8 in PEM.
     pub fn from_pem(pem: &str) -> Result<SecretKey, NotAKey> {
-        ed25519_dalek::SigningKey::from_pkcs8_pem(pem)
-            .map(|key| SecretKey { key })
-            .map_err(|_| NotAKey)
+        erasing_stack(|| {
+            let key = ed25519_dalek::SigningKey::from_pkcs8_pem(pem).map_err(|_| NotAKey)?;
+            Ok(SecretKey { key: Box::new(key) })
+        })
     }
 
     /// Omits the public key, because some readers reject it.
@@ -281,7 +285,7 @@ pub struct NotAKey;
 
 impl Signer for SecretKey {
     fn sign(&self, statement: &[u8]) -> Signature {
-        Signature(ed25519_dalek::Signer::sign(&self.key, statement).to_bytes())
+        erasing_stack(|| Signature(ed25519_dalek::Signer::sign(&*self.key, statement).to_bytes()))
     }
 
     fn key(&self) -> PublicKey {

@@ -97,7 +97,7 @@ mod tests {
     fn key_that_comes_back_after_a_vote_is_refused_with_recover() {
         let key = FirstKey("replica.key".into());
         let keys =
-            StoredKeys { epoch: Epoch::FIRST, current: None, next: VotingSecret::new([1; 32]) };
+            StoredKeys { epoch: Epoch::FIRST, current: None, next: VotingSecret::new(|| [1; 32]) };
         let mut disk = RawDisk { keys: Some(keys), ..RawDisk::default() };
         assert!(key.check(&disk, true, true).is_ok());
         disk.records.push(Record::Reserved(View(0), Seq(64)));

@@ -198,7 +198,8 @@ async fn assemble(
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it,
     // the file only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.identity_key.public());
-    let first_secret = keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(*key.seed()));
+    let first_secret =
+        keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(|| *key.seed()));
     let mut disk = DiskContents::verify_with(
         genesis,
         found.disk,

@@ -3,7 +3,7 @@
 use crate::Process;
 use rustix::fs::{Advice, OFlags};
 use rustix::io::Errno;
-use rustix::process::{Signal, getpid};
+use rustix::process::{DumpableBehavior, Signal, getpid};
 use rustix::time::ClockId;
 use std::fs::File;
 use std::io;
@@ -37,6 +37,12 @@ pub fn keep_descendants() -> io::Result<()> {
 /// Failure costs only speed.
 pub fn lower_priority_of_thread(niceness: i32) {
     let _ = rustix::process::nice(niceness);
+}
+
+/// Keeps the memory of this process out of core dumps, and from other processes of its user. Unlike
+/// a limit on the size of dumps, this also holds for dumps to a pipe, and no child inherits it.
+pub fn forbid_core_dumps() -> io::Result<()> {
+    Ok(rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
 /// Failure costs only speed and memory.

@@ -1,6 +1,6 @@
 //! macOS. It has the items of `linux.rs`.
 
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal};
 use rustix::time::ClockId;
 use std::fs::File;
 use std::io;
@@ -21,6 +21,12 @@ pub fn keep_descendants() -> io::Result<()> {
 
 /// `nice` would slow down all threads here.
 pub fn lower_priority_of_thread(_niceness: i32) {}
+
+/// Children inherit this.
+pub fn forbid_core_dumps() -> io::Result<()> {
+    let limit = Rlimit { current: Some(0), ..rustix::process::getrlimit(Resource::Core) };
+    Ok(rustix::process::setrlimit(Resource::Core, limit)?)
+}
 
 /// There are none.
 pub fn disable_huge_pages() {}

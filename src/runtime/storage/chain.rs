@@ -118,5 +118,5 @@ impl Chain {
 }
 
 fn encode(epoch: Epoch, epoch_proof: &EpochProof) -> Vec<u8> {
-    small_file::encode(MAGIC, &(epoch, epoch_proof))
+    small_file::encode(MAGIC, &(epoch, epoch_proof)).to_vec()
 }

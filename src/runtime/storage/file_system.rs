@@ -8,6 +8,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
+use zeroize::Zeroizing;
 
 /// The unit in which disks fail, and to which reads past the cache are aligned.
 pub(crate) const BLOCK_BYTES: usize = 4096;
@@ -180,7 +181,8 @@ impl Handle for DirectFile {
         let skipped = (offset % BLOCK_BYTES as u64) as usize;
         let wanted = skipped + bytes.len();
         let length = wanted.next_multiple_of(BLOCK_BYTES);
-        let mut buffer = vec![0u8; length + BLOCK_BYTES];
+        // The file may hold the voting keys.
+        let mut buffer = Zeroizing::new(vec![0u8; length + BLOCK_BYTES]);
         let padding = buffer.as_ptr().align_offset(BLOCK_BYTES);
         let blocks = &mut buffer[padding..padding + length];
         if FileExt::read_at(&self.0, blocks, offset - skipped as u64)? < wanted {

@@ -2,6 +2,8 @@
 //!
 //! Each holds its content twice, in different blocks. That costs nothing worth counting, and one
 //! bad sector then cannot take the voting keys of a stopped replica.
+//!
+//! The voting keys must leave no copy in memory (EP-2), so every buffer here is erased after use.
 
 use crate::error::{IoResult, StorageError};
 use crate::file_system::{BLOCK_BYTES, FileSystem, Handle};
@@ -9,6 +11,7 @@ use crate::reading;
 use bincode::{Decode, Encode};
 use quorate_core::wire;
 use std::path::Path;
+use zeroize::Zeroizing;
 
 /// The version of the data directory. In every version, a copy of the manifest begins with its
 /// magic bytes and this number, and ends with a checksum of all bytes before it.
@@ -17,8 +20,11 @@ pub(crate) const VERSION: u32 = 5;
 const CHECKSUM_BYTES: usize = 4;
 
 /// Reads a file, if it exists.
-pub(crate) fn read(files: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
-    Ok(reading::read(files, path)?.map(|content| content.bytes))
+pub(crate) fn read(
+    files: &dyn FileSystem,
+    path: &Path,
+) -> Result<Option<Zeroizing<Vec<u8>>>, StorageError> {
+    Ok(reading::read(files, path)?.map(|content| content.bytes.into()))
 }
 
 /// Replaces a file durably, so that a crash leaves the old or the new one. Returns the new one.
@@ -38,15 +44,20 @@ pub(crate) fn replace(
 }
 
 /// Encodes two copies of a value, each behind magic bytes and the version, and with a checksum.
-pub(crate) fn encode(magic: &[u8; 8], value: &impl Encode) -> Vec<u8> {
-    let mut bytes = magic.to_vec();
-    bytes.extend_from_slice(&VERSION.to_le_bytes());
+pub(crate) fn encode(magic: &[u8; 8], value: &impl Encode) -> Zeroizing<Vec<u8>> {
+    let head = [&magic[..], &VERSION.to_le_bytes()].concat();
+    let copy_bytes =
+        (head.len() + wire::size(value) + CHECKSUM_BYTES).next_multiple_of(BLOCK_BYTES);
+
+    // A buffer that grew would leave its earlier content behind.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(2 * copy_bytes));
+    bytes.extend_from_slice(&head);
     wire::encode_into(value, &mut bytes);
-    let copy_bytes = (bytes.len() + CHECKSUM_BYTES).next_multiple_of(BLOCK_BYTES);
     bytes.resize(copy_bytes - CHECKSUM_BYTES, 0);
     let checksum = crc32fast::hash(&bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
-    bytes.repeat(2)
+    bytes.extend_from_within(..);
+    bytes
 }
 
 pub(crate) fn has_both_copies(bytes: &[u8]) -> bool {

@@ -88,7 +88,7 @@ fn compaction(seq: u64, head: Vec<Record>) -> Compaction {
 }
 
 fn keys(epoch: u64) -> StoredKeys {
-    let secret = |number: u64| VotingSecret::new([0x50 + number as u8; 32]);
+    let secret = |number: u64| VotingSecret::new(|| [0x50 + number as u8; 32]);
     StoredKeys { epoch: Epoch(epoch), current: Some(secret(epoch)), next: secret(epoch + 1) }
 }
 

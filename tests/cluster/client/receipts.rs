@@ -156,7 +156,7 @@ fn name_of_a_file_cannot_pose_as_a_verdict() {
         run(2, "-h --config config/client-0.toml");
     }
     let line = "ledger verify \x1b[2Jmissing --config config/client-0.toml";
-    assert!(expect_exit(&cluster.layout, 7, line).contains(r"\u{1b}[2Jmissing"));
+    assert!(expect_exit(&cluster.layout, 7, line).contains(r"\u001b[2Jmissing"));
 }
 
 /// A forger runs a cluster of its own, and supplies its cluster file along with what it has signed.

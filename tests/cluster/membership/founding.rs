@@ -273,7 +273,7 @@ fn private_keys(hosts: &Hosts) -> Vec<(PathBuf, [Vec<u8>; 3])> {
         for path in files_in(&hosts.path(host)).into_keys() {
             let Ok(key) = keys::load(&path, false) else { continue };
             let pem = key.to_pem().lines().nth(1).expect("a body").into();
-            found.push((hosts.path(host), [pem, hex(&*key.seed()).into(), key.seed().to_vec()]));
+            found.push((hosts.path(host), [pem, hex(key.seed()).into(), key.seed().to_vec()]));
         }
     }
     found

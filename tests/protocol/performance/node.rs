@@ -69,7 +69,7 @@ impl Node {
         let options = StartOptions {
             id,
             settings: Default::default(),
-            identity: CountingSigner::from_seed(&world::replica_key(id.0).seed()),
+            identity: CountingSigner::from_seed(world::replica_key(id.0).seed()),
             create_signer: CountingSigner::from_seed,
             first_secret: Some(world::voting_secret(id, 0)),
             random: Box::new(|| world::RANDOM),

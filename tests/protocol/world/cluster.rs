@@ -65,7 +65,7 @@ pub const RANDOM: [u8; 32] = [9; 32];
 pub fn voting_secret(id: ReplicaId, lost_disks: u8) -> VotingSecret {
     let mut seed = seed_of(Author::Replica(id));
     seed[31] = lost_disks;
-    VotingSecret::new(seed)
+    VotingSecret::new(|| seed)
 }
 
 pub fn replica_key(id: u16) -> SecretKey {

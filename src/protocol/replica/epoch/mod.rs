@@ -156,7 +156,7 @@ impl Epochs {
             // secret of its voting key from a file, which is then deleted. A replica that has lost
             // its disk generates a random key instead. The epoch does not list that key, so the
             // replica cannot contradict the votes that it has forgotten (EP-5).
-            let next = options.first_secret.unwrap_or_else(|| VotingSecret::new(random()));
+            let next = options.first_secret.unwrap_or_else(|| VotingSecret::new(&mut random));
             StoredKeys { epoch: epoch.number(), current: None, next }
         });
         let StoredKeys { epoch: stored_in, current, next } = stored;

@@ -20,11 +20,13 @@ use crate::file_system::{BLOCK_BYTES, FileSystem, Handle};
 use crate::reading::{self, Pace};
 use crate::small_file;
 use bincode::{Decode, Encode};
+use quorate_core::crypto::erasing_stack;
 use quorate_core::sync::Mutex;
 use quorate_core::wire;
 use quorate_replica::StoredKeys;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use zeroize::Zeroizing;
 
 /// The file's name within the data directory.
 pub const KEY_FILE: &str = "voting-keys";
@@ -49,7 +51,7 @@ impl BoundKeys {
         let path = data.join(KEY_FILE);
         let Some(bytes) = small_file::read(files, &path)? else { return Ok(None) };
         let (first_block, rest) = bytes.split_at(BLOCK_BYTES.min(bytes.len()));
-        let mut bound: BoundKeys = small_file::decode(MAGIC, rest, &path)?;
+        let mut bound: BoundKeys = erasing_stack(|| small_file::decode(MAGIC, rest, &path))?;
         if let Ok((latest, tag)) = wire::decode_beginning::<(Position, u64)>(first_block)
             && tag == tag_of(&bound.log, latest)
         {
@@ -64,9 +66,12 @@ impl BoundKeys {
         files: &dyn FileSystem,
         data: &Path,
     ) -> Result<Box<dyn Handle>, StorageError> {
-        let mut bytes = vec![0; BLOCK_BYTES];
-        bytes.extend(small_file::encode(MAGIC, self));
+        let bytes = Zeroizing::new([&[0; BLOCK_BYTES][..], &self.encode()].concat());
         small_file::replace(files, &data.join(KEY_FILE), &bytes)
+    }
+
+    fn encode(&self) -> Zeroizing<Vec<u8>> {
+        erasing_stack(|| small_file::encode(MAGIC, self))
     }
 }
 
@@ -76,7 +81,7 @@ fn tag_of(log: &LogId, synced: Position) -> u64 {
 
 /// Whether the file of a stopped replica has both copies of the keys.
 pub(super) fn has_both_copies(bytes: &[u8]) -> bool {
-    bytes.get(BLOCK_BYTES..).is_some_and(small_file::has_both_copies)
+    erasing_stack(|| bytes.get(BLOCK_BYTES..).is_some_and(small_file::has_both_copies))
 }
 
 /// The file while its log is open. The writer of the log shares it with the scrub.
@@ -136,12 +141,13 @@ impl KeyFile {
     pub(super) fn is_intact(&self, pace: Pace) -> Result<bool, StorageError> {
         let expected = self.written.lock().bound.clone();
         let found = reading::read_uncached(&*self.files, &self.path(), pace)?.unwrap_or_default();
+        let found = Zeroizing::new(found);
         let written = self.written.lock();
 
         // The latest position changes while we read it. To write it again is simpler than to check.
         written.note_latest();
         let was_replaced = written.bound != expected;
-        Ok(was_replaced || found.get(BLOCK_BYTES..) == Some(&small_file::encode(MAGIC, &expected)))
+        Ok(was_replaced || found.get(BLOCK_BYTES..) == Some(&expected.encode()))
     }
 
     /// Writes the same keys into a new file.

@@ -151,7 +151,7 @@ impl Node {
 
 /// The secret of a replica's voting key in the genesis.
 pub(super) fn first_secret(id: ReplicaId) -> VotingSecret {
-    VotingSecret::new(seed(usize::from(id.0)))
+    VotingSecret::new(|| seed(usize::from(id.0)))
 }
 
 impl World {
