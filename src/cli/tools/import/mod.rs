@@ -134,7 +134,7 @@ impl Command {
                 return verdict.map_err(|error| Failure::from(error).beside_answer());
             }
             if output == Output::Table {
-                bar.0.suspend(|| print(describe_plan(&plan).as_bytes()))?;
+                bar.0.suspend(|| print(&describe_plan(&plan)))?;
             }
             let (after, summary) =
                 import.execute(&plan, options, async || stops.next().await).await?;
@@ -188,6 +188,7 @@ impl From<ImportError> for Failure {
             | ImportError::WouldOverwrite { .. }
             | ImportError::Limit(_) => Failure::refused(error),
             ImportError::Source(_)
+            | ImportError::OutsidePrefix(_)
             | ImportError::OtherWriter(_)
             | ImportError::AttachedLate { .. }
             | ImportError::HistoryLost

@@ -59,6 +59,13 @@ pub enum ImportError {
     Refused(String),
     #[error(transparent)]
     Source(SourceError),
+    /// The source has sent a key that nobody asked for.
+    #[error(
+        "the source sent the key \"{}\", which is outside --prefix, so the import stopped without writing it. etcd \
+         never does that: check what answers at --from-etcd, and don't trust the imported keys",
+        .0.escape_ascii()
+    )]
+    OutsidePrefix(Blob),
     /// etcd has deleted the revision that was being read.
     #[error(
         "etcd compacted the revision that was being read: pause its compaction or stop its clients, and \

@@ -347,6 +347,10 @@ impl<'a> Import<'a> {
     }
 
     async fn write(&mut self, Updates { entries, created }: Updates) -> Result<(), ImportError> {
+        // Our client may write any key, so the cluster would not stop a source that names others.
+        if let Some(key) = entries.keys().find(|key| !self.keys.contains(key)) {
+            return Err(ImportError::OutsidePrefix(key.clone()));
+        }
         let mut writer = self.writer();
         let mut new = Vec::new();
         let parameters = current_epoch(self.client.client()).parameters;
