@@ -162,6 +162,12 @@ fn service_definition(name: &'static str) -> Command {
 
 /// Parses the command line. Exits after a usage error, and after printing the help.
 fn parse<C: FromArgMatches>(mut definition: Command) -> (C, Globals) {
+    // Nearly every command reads a private key, so all of them begin like this.
+    if let Err(error) = quorate_os::forbid_core_dumps() {
+        note!(
+            "warning: a core dump could reveal private keys, because we cannot forbid it: {error}"
+        );
+    }
     let matches = definition.try_get_matches_from_mut(std::env::args_os()).unwrap_or_else(|error| {
         let arguments = Vec::from_iter(std::env::args_os().skip(1));
         if error.kind() == ErrorKind::DisplayHelp && may_expect_verdict(&arguments) {
@@ -176,6 +182,11 @@ fn parse<C: FromArgMatches>(mut definition: Command) -> (C, Globals) {
             && let Some(advice) = help::find_replacement(&definition, &arguments)
         {
             clap::Error::raw(ErrorKind::InvalidSubcommand, advice).exit();
+        }
+        if error.use_stderr() {
+            // The message quotes the argument, which may be the name of somebody else's file.
+            note!("{}", error.render().to_string().trim_end());
+            std::process::exit(error.exit_code());
         }
         error.exit()
     });

@@ -1,6 +1,6 @@
 //! How a command fails: its message, its exit code and its name in JSON.
 
-use crate::output::{Output, escape_controls, json_in_ascii};
+use crate::output::{Output, json_in_ascii};
 use quorate_admin::governance::AdminKeyError;
 use quorate_client::{ConnectError, Denial, Error, KvRefusal};
 use quorate_config::{ConfigError, KeyError};
@@ -131,9 +131,7 @@ impl Failure {
         if output == Output::Json && !self.has_answer {
             say!("{}", json_in_ascii(&self));
         }
-        // The message may name files that others have sent.
-        let lines = Vec::from_iter(self.message.split('\n').map(escape_controls));
-        note!("{}: {}", crate::binary_name(), lines.join("\n"));
+        note!("{}: {}", crate::binary_name(), self.message);
         ExitCode::from(self.exit as u8)
     }
 }

@@ -1,7 +1,7 @@
 //! Reads and writes receipts and evidence records.
 
 use crate::Failure;
-use crate::output::escape_controls;
+use crate::output::on_one_line;
 use quorate_config::regular;
 use quorate_os::durable::{self, Access, OtherOwner, PartialFile};
 use std::io::{self, ErrorKind, Read};
@@ -50,7 +50,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 
 /// A file's name on one line. Its sender may have chosen it to look like a verdict.
 pub fn printable(path: &Path) -> String {
-    escape_controls(&path.to_string_lossy())
+    on_one_line(path.display())
 }
 
 /// Reads a file; `-` is standard input.

@@ -1,6 +1,6 @@
 //! The options that work before and after every command, and the client that they describe.
 
-use crate::output::{Output, escape_controls};
+use crate::output::{Output, on_one_line};
 use crate::serve::directories::Directories;
 use crate::{Failure, files};
 use clap::Args;
@@ -196,7 +196,7 @@ async fn warn_of_wrong_answers(client: &Client) {
 async fn warn_of_missing_quorum(client: &Client) -> ! {
     tokio::time::sleep(SILENT_WAIT).await;
     if let Some(missing) = missing_quorum(client).await {
-        note!("quorate: still waiting for a quorum; {}", escape_controls(&missing.to_string()));
+        note!("quorate: still waiting for a quorum; {}", on_one_line(missing));
     }
     std::future::pending().await
 }

@@ -1,11 +1,15 @@
 //! Prints results, as text or as JSON.
+//!
+//! Files and peers choose much of what we print, and a terminal would obey their control characters.
+//! So all output passes through [`write_escaped`], and only [`print_value`] can give a script exact
+//! bytes. `cargo xtask check` makes sure that no other file of the command line prints.
 
 use crate::Failure;
 use clap::ValueEnum;
 use quorate_core::types::{Span, Timestamp};
 use serde::Serialize;
 use std::fmt;
-use std::io::{ErrorKind, IsTerminal, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::time::SystemTime;
 
 /// Prints a line to standard output. A reader that closed the pipe does not stop the command.
@@ -33,15 +37,51 @@ macro_rules! narrate {
 }
 
 pub fn print_line(message: fmt::Arguments) {
-    let mut out = std::io::stdout().lock();
     // A failed write cannot be reported anywhere.
-    let _ = out.write_all(format!("{message}\n").as_bytes());
+    let _ = write_escaped(io::stdout(), &format!("{message}\n"));
 }
 
 pub fn print_error_line(message: fmt::Arguments) {
-    let mut err = std::io::stderr().lock();
     // `eprintln!` would panic if the reader is gone or the disk is full.
-    let _ = err.write_all(format!("{message}\n").as_bytes());
+    let _ = write_escaped(io::stderr(), &format!("{message}\n"));
+}
+
+/// Standard error, for the log.
+pub struct LogWriter;
+
+impl Write for LogWriter {
+    /// The logger writes each event as a whole, so no character is split between two calls.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        write_escaped(io::stderr(), &String::from_utf8_lossy(bytes)).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// We also escape for a pipe or a file, since their content often ends up on a terminal.
+fn write_escaped(mut out: impl Write, text: &str) -> io::Result<()> {
+    out.write_all(escape(text).as_bytes())?;
+    out.flush()
+}
+
+/// Makes those characters visible that move the cursor, give commands or reorder the text. Line
+/// breaks and tabs stay. The notation is that of JSON, so a log in JSON remains valid.
+fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        let changes_layout = matches!(
+            character,
+            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+        );
+        if changes_layout || (character.is_control() && !matches!(character, '\n' | '\t')) {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -69,14 +109,14 @@ impl Output {
     /// Like [`Output::print`], for one of many results. The caller stops when nobody reads them.
     pub fn stream(self, text: &str, json: &impl Serialize) -> Result<Reader, Failure> {
         match self {
-            Output::Table => print_to_reader(text.as_bytes()),
-            Output::Json => print_to_reader((json_in_ascii(json) + "\n").as_bytes()),
+            Output::Table => print_to_reader(text),
+            Output::Json => print_to_reader(&(json_in_ascii(json) + "\n")),
         }
     }
 }
 
 pub fn print_json(value: &impl Serialize) -> Result<(), Failure> {
-    print(format!("{}\n", json_in_ascii(value)).as_bytes())
+    print(&format!("{}\n", json_in_ascii(value)))
 }
 
 /// Serializes a value in printable ASCII. JSON allows raw C1 controls and bidirectional overrides
@@ -94,39 +134,32 @@ pub fn json_in_ascii(value: &impl Serialize) -> String {
     text
 }
 
-/// Makes control characters visible, so that a terminal does not obey them.
-pub fn escape_controls(text: &str) -> String {
-    let mut escaped = String::new();
-    for character in text.chars() {
-        if character.is_control() {
-            escaped.extend(character.escape_default());
-        } else {
-            escaped.push(character);
-        }
-    }
-    escaped
+/// Keeps somebody else's text within one of our lines, so that it cannot pose as another line.
+pub fn on_one_line(text: impl fmt::Display) -> String {
+    text.to_string().replace('\n', "\\n")
 }
 
-/// Prints raw bytes. Another party may have chosen them, so a terminal gets its control characters
-/// escaped, except for line breaks and tabs. It also gets a missing newline.
+/// Prints a value of the store. A script gets the exact bytes, and a terminal whole lines of text.
 pub fn print_value(value: &[u8]) -> Result<(), Failure> {
-    if std::io::stdout().is_terminal() {
-        print(for_terminal(value).as_bytes())
-    } else {
-        print(value)
+    let mut out = io::stdout();
+    if out.is_terminal() {
+        let text = String::from_utf8_lossy(value);
+        return print(&format!("{}\n", text.strip_suffix('\n').unwrap_or(&text)));
     }
+    reader_after(out.write_all(value).and_then(|()| out.flush())).map(drop)
 }
 
-fn for_terminal(value: &[u8]) -> String {
-    let text = String::from_utf8_lossy(value);
-    let escape_line = |line: &str| Vec::from_iter(line.split('\t').map(escape_controls)).join("\t");
-    let lines = text.strip_suffix('\n').unwrap_or(&text).split('\n');
-    lines.map(|line| escape_line(line) + "\n").collect()
+/// Clears the screen, if standard output is one.
+pub fn clear_screen() {
+    if io::stdout().is_terminal() {
+        // The next output reports a failure.
+        let _ = io::stdout().write_all(b"\x1b[2J\x1b[H");
+    }
 }
 
 /// Writes to standard output. A reader that closed the pipe is not an error.
-pub fn print(bytes: &[u8]) -> Result<(), Failure> {
-    print_to_reader(bytes).map(|_| ())
+pub fn print(text: &str) -> Result<(), Failure> {
+    print_to_reader(text).map(|_| ())
 }
 
 /// State of the reader of standard output.
@@ -137,9 +170,12 @@ pub enum Reader {
 }
 
 /// Writes to standard output and reports whether the reader closed the pipe.
-pub fn print_to_reader(bytes: &[u8]) -> Result<Reader, Failure> {
-    let mut out = std::io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
+pub fn print_to_reader(text: &str) -> Result<Reader, Failure> {
+    reader_after(write_escaped(io::stdout(), text))
+}
+
+fn reader_after(written: io::Result<()>) -> Result<Reader, Failure> {
+    match written {
         Ok(()) => Ok(Reader::Open),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(Reader::Closed),
         Err(error) => Err(Failure::local(format!("cannot write to standard output: {error}"))),
@@ -150,7 +186,7 @@ pub fn print_to_reader(bytes: &[u8]) -> Result<Reader, Failure> {
 pub fn is_confirmed(question: &str) -> bool {
     note!("{question} Type 'yes':");
     let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).is_ok() && answer.trim() == "yes"
+    io::stdin().read_line(&mut answer).is_ok() && answer.trim() == "yes"
 }
 
 /// The time by the local clock.
@@ -164,8 +200,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terminal_gets_the_lines_of_a_value_but_no_commands() {
-        assert_eq!(for_terminal(b"a\tb\n\x1b[2Jc\r"), "a\tb\n\\u{1b}[2Jc\\r\n");
-        assert_eq!(for_terminal(b"a\n"), "a\n");
+    fn terminal_gets_lines_and_letters_but_no_commands() {
+        assert_eq!(escape("a\tb\ngr\u{fc}n"), "a\tb\ngr\u{fc}n");
+        assert_eq!(escape("\x1b[2J\r\u{9b}\u{202e}"), r"\u001b[2J\u000d\u009b\u202e");
     }
 }

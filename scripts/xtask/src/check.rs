@@ -5,8 +5,8 @@ use crate::{Result, book, crates, dist, features, layers, links};
 use clap::Args;
 use std::process::Command;
 
-/// Check format, links, the book, layers, seeded bugs, fixtures, features, lints, API docs,
-/// packages and dependencies
+/// Check format, links, the book, layers, seeded bugs, output, fixtures, features, lints, API
+/// docs, packages and dependencies
 #[derive(Args)]
 pub struct Options {
     /// Also check for known vulnerabilities; needs a network
@@ -27,6 +27,8 @@ pub fn run(options: &Options) -> Result {
     layers::check()?;
     println!("== seeded bugs");
     check_seeded_bugs()?;
+    println!("== output");
+    check_output()?;
     println!("== fixtures");
     crates::check_fixtures()?;
     println!("== features");
@@ -56,6 +58,23 @@ pub fn run(options: &Options) -> Result {
         println!("SKIPPED advisories: they need `--advisories` and a network");
     }
     Ok(())
+}
+
+/// The product prints only through one file, which escapes what a terminal would obey.
+fn check_output() -> Result {
+    let printing = r"^[^/]*\b(e?print(ln)?!|stdout\(\)|io::stderr|io::stdout)";
+    let places = "src/cli src/etcd src/ops src/protocol src/runtime";
+    let files =
+        Command::new("git").words("grep -lE").arg(printing).arg("--").words(places).read()?;
+    let is_exempt = |file: &str| {
+        ["src/cli/output.rs", "/build.rs", "/examples/", "tests"]
+            .iter()
+            .any(|part| file.contains(part))
+    };
+    match files.lines().find(|file| file.ends_with(".rs") && !is_exempt(file)) {
+        Some(file) => Err(format!("{file} prints by itself; use src/cli/output.rs").into()),
+        None => Ok(()),
+    }
 }
 
 /// Checks each patch on its own, because several of them change the same lines.

@@ -88,7 +88,7 @@ impl Get {
         if let Some(writers) = writers {
             let name = writers.name(Some(item.writer));
             let revision = item.modified;
-            print(format!("written by {name} at revision {revision}\n").as_bytes())?;
+            print(&format!("written by {name} at revision {revision}\n"))?;
         }
         print_value(&item.value)
     }

@@ -103,7 +103,7 @@ async fn read_page(client: &KeyValueClient, query: &HistoryQuery) -> Result<Hist
 
 fn print_header(output: Output) -> Result<(), Failure> {
     match output {
-        Output::Table => print(change_header("VALUE").as_bytes()),
+        Output::Table => print(&change_header("VALUE")),
         Output::Json => Ok(()),
     }
 }

@@ -90,7 +90,7 @@ fn print_listing<T: Serialize>(
         let how = (&listing.source).into();
         return print_json(&ListJson { items, next, next_hex, revision: listing.revision, how });
     }
-    print(text().as_bytes())?;
+    print(&text())?;
     if let Some(hex) = next_hex {
         // Any client may have chosen the key, so only a plain one is offered for pasting.
         let is_plain = |key: &String| {

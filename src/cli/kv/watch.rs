@@ -74,7 +74,7 @@ impl Watch {
                         json(client, event, events.get(index + 1), writers.as_ref()).await?
                     }
                 };
-                if print_to_reader(format!("{line}\n").as_bytes())? == Reader::Closed {
+                if print_to_reader(&format!("{line}\n"))? == Reader::Closed {
                     return Ok(());
                 }
             }

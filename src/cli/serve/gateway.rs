@@ -36,7 +36,7 @@ use tokio::net::TcpListener;
   quorate gateway --listen 0.0.0.0:2379 --tls-cert gateway.crt --tls-key gateway.key --users users")]
 pub struct Serve {
     /// Where to listen: unix:PATH or HOST:PORT
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2379", value_parser = parse_address)]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
     listen: Address,
     /// URLs of all gateways that clients may use, e.g. https://a:2379,https://b:2379
     ///
@@ -256,9 +256,10 @@ impl From<ServeError> for Failure {
     fn from(error: ServeError) -> Failure {
         match error {
             ServeError::Exposed(_) | ServeError::TlsOnSocket => Failure::usage(error),
-            ServeError::Listen(_) | ServeError::Certificate { .. } | ServeError::Users(_) => {
-                Failure::local(error)
-            }
+            ServeError::Listen(_)
+            | ServeError::NotPrivate(_)
+            | ServeError::Certificate { .. }
+            | ServeError::Users(_) => Failure::local(error),
             ServeError::Thread(_) => Failure::new(Exit::Temporary, error),
         }
     }

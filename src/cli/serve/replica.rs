@@ -1,5 +1,6 @@
 //! Runs one replica until a signal stops it.
 
+use crate::output::LogWriter;
 use crate::signals::Stops;
 use crate::{Exit, Failure};
 use clap::Args;
@@ -7,7 +8,6 @@ use quorate_node::internal::{LogFormat, LogSettings, ReplicaConfig, StorageError
 use quorate_node::{NodeBuilder, NodeError};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::io::IsTerminal;
 use tokio::sync::oneshot;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
@@ -155,12 +155,10 @@ pub fn start_logging(log: &LogSettings) -> Result<(), Failure> {
     let lines = tracing_subscriber::fmt()
         // Only the filter limits the levels.
         .with_max_level(LevelFilter::TRACE)
-        .with_writer(std::io::stderr)
+        .with_writer(|| LogWriter)
         .log_internal_errors(false);
     let started = match log.format {
-        LogFormat::Text => {
-            lines.with_ansi(std::io::stderr().is_terminal()).finish().with(filter).try_init()
-        }
+        LogFormat::Text => lines.finish().with(filter).try_init(),
         LogFormat::Json => lines.json().flatten_event(true).finish().with(filter).try_init(),
     };
     started.map_err(|error| Failure::local(format!("cannot start logging: {error}")))

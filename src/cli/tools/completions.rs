@@ -18,7 +18,7 @@ impl Completions {
         let mut text = Vec::new();
         let name = command.get_name().to_owned();
         clap_complete::generate(self.shell, &mut command, name, &mut text);
-        print(&text)
+        print(&String::from_utf8_lossy(&text))
     }
 }
 

@@ -82,3 +82,32 @@ fn common_mistakes_get_advice() {
     fs::write(&layout.cluster, text.replacen("127.0.0.1", "10.0.0.1", 3)).expect("a writable disk");
     has(0, "config check config/cluster.toml", "warning: replica-3 has the loopback address");
 }
+
+/// A terminal would obey a cursor movement in a file, and could then show another cluster's ID.
+#[test]
+fn text_from_a_file_sends_no_commands_to_a_terminal() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let run = |line: &str| {
+        let mut command = quorate();
+        let output = command.current_dir(&directory).args(line.split(' ')).output();
+        let output = output.expect("the binary starts");
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        assert!(!printed.contains(['\x1b', '\r', '\u{202e}']), "{printed:?}");
+        (output.status.code(), printed)
+    };
+    assert_eq!(run("init --dir .").0, Some(0));
+    let file = directory.path().join("config/cluster.toml");
+    let genuine = fs::read_to_string(&file).expect("the file exists");
+    let check_with = |line: &str| {
+        let name = genuine.lines().find(|line| line.starts_with("name = ")).expect("a name");
+        fs::write(&file, genuine.replacen(name, line, 1)).expect("a writable disk");
+        run("config check config/cluster.toml")
+    };
+
+    let (code, printed) = check_with(r#"name = "\u001b[66Dforged""#);
+    assert!(code == Some(7) && printed.contains("control characters"), "{printed}");
+    let (code, printed) = check_with("name = \"\u{202e}forged\"");
+    assert!(code == Some(0) && printed.contains("202e"), "{printed}");
+    let (code, printed) = check_with("name = \"demo\"\n\"\\u001b[2J\\r\" = 1");
+    assert!(code == Some(7) && printed.contains("[2J"), "{printed}");
+}

@@ -74,7 +74,7 @@ impl Show {
         let output = globals.output();
         let search = Search::new(&filter, encoding);
         if output == Output::Table {
-            print(ledger_header().as_bytes())?;
+            print(&ledger_header())?;
         }
         let bar = progress_bar(audit.total_bytes());
         let mut printer = Printer { search, totals: Totals::default(), output, bar };
@@ -124,7 +124,7 @@ impl Printer<'_> {
     }
 
     fn print_released(&mut self) -> Result<Reader, Failure> {
-        let flush = |text: String| self.bar.suspend(|| print_to_reader(text.as_bytes()));
+        let flush = |text: String| self.bar.suspend(|| print_to_reader(&text));
         let mut text = String::new();
         let entries: &mut dyn Iterator<Item = String> = match self.output {
             Output::Table => &mut self.search.drain_lines(),

@@ -3,7 +3,7 @@
 mod text;
 
 use crate::globals::{Globals, on_runtime};
-use crate::output::Reader;
+use crate::output::{Output, Reader, clear_screen};
 use crate::{Exit, Failure};
 use clap::Args;
 use quorate_admin::health::{Checkup, HealthVerdict, Observer};
@@ -13,10 +13,7 @@ use quorate_core::types::Span;
 use quorate_kv::KvOperation;
 use quorate_message::node_status::MAX_REQUEST_WAIT;
 use serde::Serialize;
-use std::io::{IsTerminal, stdout};
 use std::time::Duration;
-
-const CLEAR_SCREEN: &str = "\x1b[2J\x1b[H";
 
 /// Default timeout for the answer of a replica.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -77,7 +74,6 @@ impl ShowStatus {
         let timeout = globals.timeout().unwrap_or(DEFAULT_TIMEOUT);
         let observer = Observer::new(globals.client_builder()?, timeout)?;
         let probe_timeout = globals.timeout().unwrap_or(MAX_REQUEST_WAIT).min(MAX_REQUEST_WAIT);
-        let clear = if self.watch && stdout().is_terminal() { CLEAR_SCREEN } else { "" };
         on_runtime(async {
             let client = globals.client_builder()?.timeout(probe_timeout).connect().await?;
             loop {
@@ -87,7 +83,10 @@ impl ShowStatus {
                 } else {
                     Vec::new()
                 };
-                let text = format!("{clear}{}", text::describe(&checkup, &requests));
+                if self.watch && globals.output() == Output::Table {
+                    clear_screen();
+                }
+                let text = text::describe(&checkup, &requests);
                 let open_change_requests = requests.iter().map(ListedRequest::new).collect();
                 let json = StatusJson { checkup: &checkup, open_change_requests };
                 match globals.output().stream(&text, &json)? {

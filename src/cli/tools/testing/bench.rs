@@ -11,7 +11,6 @@ use quorate_bench::{BenchError, Benchmark, Cluster, Pace, Requests, TemporaryClu
 use quorate_core::size::Size;
 use quorate_core::types::{MIN_REPLICAS, Span};
 use std::fmt::Display;
-use std::io::Write;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -99,9 +98,7 @@ where
 impl Bench {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         if !quorate_node::internal::is_optimised() {
-            // A closed standard error is no reason to measure nothing.
-            let _ = writeln!(
-                std::io::stderr(),
+            note!(
                 "quorate: warning: this build is unoptimised, so its figures say little: use \
                  'cargo run --release -- bench'"
             );

@@ -189,7 +189,7 @@ impl Restore {
              gave you an intact, current disk, saved after the old cluster stopped. Check who supplied each file."
         );
         let labels = self.disks.iter().map(|disk| {
-            let path = disk.path.display();
+            let path = disk.path.to_string_lossy().replace('\n', "\\n");
             let replica = disk.label.replica;
             let verdict = match disk.label.condition {
                 Condition::NoVotingKey => ", and does not count: the replica had no voting key",

@@ -120,7 +120,7 @@ impl Shell {
         }
         let cluster = Cluster::create_files(frequent_checkpoints());
         let password = cluster.layout.directory.join("password");
-        std::fs::write(password, "secret\n").expect("a writable disk");
+        std::fs::write(password, "correct horse\n").expect("a writable disk");
         Shell { cluster, config: "config/client-0.toml".to_owned(), variables, running: Vec::new() }
     }
 
