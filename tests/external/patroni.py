@@ -39,7 +39,7 @@ CONFIG = """
 scope: orders
 name: {name}
 restapi: {{listen: '127.0.0.1:{rest}', connect_address: '127.0.0.1:{rest}'}}
-etcd3: {{host: '127.0.0.1:{gateway}', username: patroni, password: secret}}
+etcd3: {{host: '127.0.0.1:{gateway}', username: patroni, password: correct-horse}}
 bootstrap:
   dcs: {{ttl: 20, loop_wait: 3, retry_timeout: 5, synchronous_mode: true,
         postgresql: {{use_pg_rewind: true, parameters: {{wal_log_hints: 'on'}}}}}}
@@ -71,7 +71,7 @@ class Cluster:
         self.dev = dev
         self.processes = {}
         users = ["--users", f"{directory}/users"]
-        subprocess.run([quorate, "user", "add", "patroni", *users], input=b"secret", check=True)
+        subprocess.run([quorate, "user", "add", "patroni", *users], input=b"correct-horse", check=True)
         for index, name in enumerate(NAMES):
             ports = {"rest": self.rest(name), "port": self.port(name), "gateway": BASE_PORT + 20 + index}
             config = ["--config", dev.printed["clients"][index]]

@@ -69,9 +69,9 @@ refuses "there is no group" --listen "unix:$socket" --socket-group no-such-group
 refuses "needs --listen unix:" --socket-group daemon
 say "socket: other users can neither connect nor take it over, and it survives SIGKILL"
 
-"$QUORATE" user add app --users "$directory/users" <<<secret >/dev/null
+"$QUORATE" user add app --users "$directory/users" <<<"correct horse" >/dev/null
 start_gateway --users "$directory/users"
 ! "${put[@]}" || fail "a client without a password is served"
-etcdctl --user app:secret put password works >/dev/null
+etcdctl --user "app:correct horse" put password works >/dev/null
 say "socket: passwords work"
 require_verdicts

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -28,9 +29,9 @@ import (
 	"quorate/tests/servers"
 )
 
-func startWithTLSAndUsers(t *testing.T, ca authority) *servers.Cluster {
+func startWithTLSAndUsers(t *testing.T, ca authority, arguments ...string) *servers.Cluster {
 	return servers.StartCluster(t, servers.Options{Gateways: 1, GatewayArguments: func(cluster *servers.Cluster) []string {
-		return append(withUsers(cluster, "app"), withCertificate(cluster, ca.issue(cluster.Host()))...)
+		return slices.Concat(withUsers(cluster, "app"), withCertificate(cluster, ca.issue(cluster.Host())), arguments)
 	}})
 }
 

@@ -139,7 +139,8 @@ func (c *Cluster) Address(gateway Node) string { return c.address(basePort + int
 
 func (c *Cluster) address(port int) string { return fmt.Sprintf("%s:%d", c.host, port) }
 
-func (c *Cluster) adminAddress(node Node) string {
+// AdminAddress is where a node serves its metrics.
+func (c *Cluster) AdminAddress(node Node) string {
 	if node.isReplica() {
 		return c.dev.Replicas[node].Admin
 	}
@@ -218,9 +219,9 @@ func (c *Cluster) Start(node Node) {
 		c.AwaitReady(node)
 		return
 	}
-	arguments := []string{"gateway", "--config", c.Config(node), "--listen", c.Address(node), "--metrics", c.adminAddress(node)}
+	arguments := []string{"gateway", "--config", c.Config(node), "--listen", c.Address(node), "--metrics", c.AdminAddress(node)}
 	c.gateways[node].start(c.binary, append(arguments, c.gatewayArguments...)...)
-	c.gateways[node].awaitHTTP("http://" + c.adminAddress(node) + "/readyz")
+	c.gateways[node].awaitHTTP("http://" + c.AdminAddress(node) + "/readyz")
 }
 
 // Corrupt restarts a replica with a byzantine behaviour. If that needs the role of the primary, and nothing else has a
@@ -269,7 +270,7 @@ func (c *Cluster) Resume(node Node) {
 
 // Page returns a page at a node's admin address, and whether its status is 200.
 func (c *Cluster) Page(node Node, path string) (text string, ok bool) {
-	return fetch("http://" + c.adminAddress(node) + path)
+	return fetch("http://" + c.AdminAddress(node) + path)
 }
 
 // Metric returns the sum of a node's samples that have all these labels, e.g. `cause="no_token"`. It is 0 if the node

@@ -35,7 +35,7 @@ func (c *Cluster) StartGatewayOfParty(replica Node) (address, party string, stop
 // `quorate dev` does not know the new replica, so no fault may follow.
 func (c *Cluster) Replace(replica Node) {
 	id := strconv.Itoa(Replicas)
-	_, adminPort, err := net.SplitHostPort(c.adminAddress(replica))
+	_, adminPort, err := net.SplitHostPort(c.AdminAddress(replica))
 	Check(c.t, err)
 	var request struct{ Fingerprint string }
 	Check(c.t, json.Unmarshal(c.Run("member", "new", "--dir", "joined", "--cluster", "config/cluster.toml", "--id", id,

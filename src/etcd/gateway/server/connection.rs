@@ -28,9 +28,9 @@ use tokio::time::{Instant, sleep_until};
 /// Many applications may share a gateway, and each watch over HTTP/1 takes a connection.
 const MAX_CONNECTIONS: u64 = 1 << 14;
 
-/// Connections that have proved nothing yet. Each can hold half a megabyte. With fewer, a flood
-/// could evict an honest client in the middle of its login.
-const MAX_STRANGERS: usize = 2_048;
+/// Connections that have proved nothing yet. With fewer, a flood could evict an honest client in
+/// the middle of its login. With more, they could exceed the memory that the guides plan.
+const MAX_STRANGERS: usize = 1_024;
 
 /// File descriptors that are left for everything else, such as the connections to the replicas.
 const OTHER_FILES: u64 = 128;

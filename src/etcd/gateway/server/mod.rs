@@ -50,6 +50,9 @@ const MAX_HEADERS: usize = 100;
 /// A refused request with a body up to this size is read to its end.
 const MAX_DRAINED_BYTES: u64 = 4 << 10;
 
+const WEB_PAGE: &str = "requests of web pages are refused: send no Origin header, and use an IP \
+                        address, localhost, or a host name given with --advertise";
+
 type Responding = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// The URL at which a client has reached the gateway.
@@ -162,9 +165,7 @@ impl Gateway {
         request: &Request<Incoming>,
     ) -> Result<Interface, Misdirected> {
         if self.may_be_from_web_page(scheme, request) {
-            let why = "requests of web pages are refused: send no Origin header, and use an IP \
-                       address, localhost, or a host name given with --advertise";
-            return Err(Misdirected { status: StatusCode::FORBIDDEN, why });
+            return Err(Misdirected { status: StatusCode::FORBIDDEN, why: WEB_PAGE });
         }
         if request.headers().len() > MAX_HEADERS {
             let why = "too many headers: send at most 100";

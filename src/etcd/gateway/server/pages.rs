@@ -1,6 +1,6 @@
 //! The pages for operators, at etcd's paths: health, version and metrics. They need no token.
 
-use super::{json, plain_text};
+use super::{WEB_PAGE, json, plain_text};
 use crate::state_machine::health::{Condition, stalls};
 use crate::{ETCD_VERSION, Gateway};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
@@ -83,8 +83,12 @@ impl Gateway {
 
     async fn serve_one_page(self, stream: TcpStream) {
         let service = service_fn(|request: Request<Incoming>| {
+            let is_refused = self.may_be_from_web_page("http", &request);
             let page = self.page(request.uri().clone());
-            async move { Ok::<_, Infallible>(page.await) }
+            async move {
+                let refusal = || plain_text(StatusCode::FORBIDDEN, format!("{WEB_PAGE}\n"));
+                Ok::<_, Infallible>(if is_refused { refusal() } else { page.await })
+            }
         });
         // The listener would cut a connection off between two requests, or during one.
         let mut http = http1::Builder::new();

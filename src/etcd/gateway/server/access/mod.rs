@@ -43,6 +43,7 @@ pub use tls::TlsFiles;
 use login::LoginDriver;
 use reload::Reloaded;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tls::Tls;
@@ -82,6 +83,12 @@ pub enum ServeError {
     /// A key, certificate or revocation list cannot be used.
     #[error("cannot use {} for TLS: {reason}", file.display())]
     Certificate { file: PathBuf, reason: String },
+    /// The file of users or the TLS key is open to other users.
+    #[error(
+        "other users can read or change {0}, and could then get past the gateway's checks: run \
+         'chmod 600 {0}', or 640 if the gateway reads it through its group"
+    )]
+    NotPrivate(PathBuf),
     /// The file of users cannot be used.
     #[error(transparent)]
     Users(#[from] UsersError),
@@ -90,13 +97,25 @@ pub enum ServeError {
     Thread(std::io::Error),
 }
 
+/// The group may read, because that is how systemd and Kubernetes hand secrets to a service.
+fn require_private(file: &Path) -> Result<(), ServeError> {
+    // If the file is missing, reading it gives the better error.
+    if file.metadata().is_ok_and(|found| found.mode() & 0o026 != 0) {
+        return Err(ServeError::NotPrivate(file.to_owned()));
+    }
+    Ok(())
+}
+
 impl Security {
     /// No protection: whoever can connect acts with the gateway's key.
     pub const NONE: Security = Security { tls: None, passwords: None };
 
     /// Requires TLS 1.2 or 1.3.
     pub fn with_tls(self, files: TlsFiles) -> Result<Security, ServeError> {
-        let tls = Reloaded::start(files.paths(), move || Tls::load(&files))?;
+        let tls = Reloaded::start(files.paths(), move || {
+            require_private(&files.key)?;
+            Tls::load(&files)
+        })?;
         Ok(Security { tls: Some(tls), ..self })
     }
 
@@ -109,6 +128,7 @@ impl Security {
     ) -> Result<Security, ServeError> {
         let file = file.to_owned();
         let users = Reloaded::start(vec![file.clone()], move || {
+            require_private(&file)?;
             let users = Users::read(&file)?;
             if users.names().next().is_none() {
                 let file = file.display();

@@ -2,20 +2,30 @@
 
 use crate::state_machine::access::Allowance;
 use futures_util::task::AtomicWaker;
+use quorate_core::sync::Mutex;
 use quorate_net::strangers::Stranger;
 use std::task::{Context, Poll};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+
+/// The bytes that the strangers of this process share, beyond what each of them is guaranteed.
+static SHARED_MEMORY: Semaphore = Semaphore::const_new(48 << 20);
 
 pub(crate) struct ReadLimit {
     stranger: Stranger,
     spent: watch::Sender<Allowance>,
+    reserved: Mutex<Option<SemaphorePermit<'static>>>,
     /// Waits while the limit is reached.
     reader: AtomicWaker,
 }
 
 impl ReadLimit {
     pub(crate) fn new(stranger: Stranger) -> ReadLimit {
-        ReadLimit { stranger, spent: watch::Sender::default(), reader: AtomicWaker::new() }
+        ReadLimit {
+            stranger,
+            spent: watch::Sender::default(),
+            reserved: Mutex::default(),
+            reader: AtomicWaker::new(),
+        }
     }
 
     pub(crate) fn stranger(&self) -> &Stranger {
@@ -25,6 +35,7 @@ impl ReadLimit {
     /// Lets the caller stay for as long as it likes, and ask as much.
     pub(super) fn lift(&self) {
         self.stranger.trust();
+        self.reserved.lock().take();
         self.reader.wake();
     }
 
@@ -38,24 +49,45 @@ impl ReadLimit {
         self.stranger.is_trusted()
     }
 
-    /// How many bytes may be read now; none for any number.
+    /// Waits until the connection may be read.
     ///
     /// When the limit is reached, reading pauses instead of failing. An honest client may have
     /// sent a large value right behind its token, which we have not looked at yet.
-    pub(crate) fn poll_readable(&self, context: &Context<'_>) -> Poll<Option<usize>> {
+    pub(crate) fn poll_readable(&self, context: &Context<'_>) -> Poll<()> {
         if self.is_lifted() {
-            return Poll::Ready(None);
+            return Poll::Ready(());
         }
         // The waker comes before the checks, because another thread may change their outcome.
         self.reader.register(context.waker());
         if self.is_used_up() && !self.is_lifted() {
             return Poll::Pending;
         }
-        Poll::Ready(Some(self.spent.borrow().bytes_per_read()))
+        Poll::Ready(())
     }
 
     pub(crate) fn spend(&self, bytes: usize, streams: usize) {
-        self.spent.send_modify(|spent| spent.spend(bytes, streams));
+        self.spent.send_modify(|spent| {
+            spent.spend(bytes, streams);
+            if self.reserve(spent.shared_bytes()).is_none() {
+                spent.note_lack_of_memory();
+            }
+        });
+    }
+
+    /// Raises this connection's part of the shared memory, if enough of that is free.
+    fn reserve(&self, bytes: usize) -> Option<()> {
+        let mut reserved = self.reserved.lock();
+        // Another thread may just have lifted the limit, and then nobody would return the memory.
+        if self.is_lifted() {
+            return Some(());
+        }
+        let missing = bytes - reserved.as_ref().map_or(0, SemaphorePermit::num_permits);
+        let more = SHARED_MEMORY.try_acquire_many(missing.try_into().ok()?).ok()?;
+        match &mut *reserved {
+            Some(reserved) => reserved.merge(more),
+            None => *reserved = Some(more),
+        }
+        Some(())
     }
 
     pub(crate) fn is_used_up(&self) -> bool {

@@ -45,6 +45,9 @@ impl Users {
 
     /// Adds a user that does not exist yet.
     pub fn add(&mut self, name: &UserName, password: &Password) -> Result<(), UsersError> {
+        if !password.is_long_enough() {
+            return Err(UsersError::Password);
+        }
         let mut salt = Salt::default();
         getrandom::fill(&mut salt).map_err(UsersError::Random)?;
         self.insert(name, Verifier { salt, key: password.derive_key(&salt).verifying_key() })

@@ -40,6 +40,11 @@ impl Scanner {
         Scanner { start: Vec::new(), bytes_to_skip: bytes }
     }
 
+    /// How many bytes can follow before the payload of another frame begins.
+    pub(super) fn bytes_until_payload(&self) -> usize {
+        self.bytes_to_skip + FRAME_HEAD_BYTES.saturating_sub(self.start.len()).max(1)
+    }
+
     pub(super) fn scan(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(Frame)) {
         loop {
             let skipped = self.bytes_to_skip.min(bytes.len());

@@ -31,6 +31,9 @@ const MISTAKES: [Reason; 4] = [
     Reason::REFUSED_STREAM,
 ];
 
+/// Bytes are counted after they were read, so one read must not bring many.
+const STRANGER_READ_BYTES: usize = 4 << 10;
+
 /// A connection of a server. One with HTTP/1 passes unchanged.
 pub(super) struct Inspected<S, F> {
     stream: S,
@@ -77,9 +80,13 @@ impl<S: AsyncRead + Unpin, F> Inspected<S, F> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let stream = Pin::new(&mut self.stream);
-        let Some(allowed) = ready!(self.read_limit.poll_readable(context)) else {
+        ready!(self.read_limit.poll_readable(context));
+        if self.read_limit.is_lifted() {
             return stream.poll_read(context, buffer);
-        };
+        }
+
+        // We stop after the head of each frame, so a stream is paid for before it takes memory.
+        let allowed = self.received.bytes_until_payload().min(STRANGER_READ_BYTES);
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(allowed.min(buffer.remaining())));
         ready!(stream.poll_read(context, &mut part))?;
         let length = part.filled().len();

@@ -7,22 +7,28 @@ struct Limits {
     bytes: usize,
     /// Of HTTP/2. With HTTP/1, a stranger's first response ends the connection.
     streams: usize,
-    /// Streams are counted after they were read, so one read must not bring many.
-    read_bytes: usize,
 }
 
 /// The longest login fits, also in JSON.
-const WITHOUT_TOKEN: Limits = Limits { bytes: 16 << 10, streams: 32, read_bytes: 128 };
+const WITHOUT_TOKEN: Limits = Limits { bytes: 16 << 10, streams: 32 };
 
 /// A client may have sent many calls before it hears that it must log in again. The bytes are twice
 /// the window of a connection.
-const WITH_EXPIRED_TOKEN: Limits = Limits { bytes: 8 << 20, streams: 1_024, read_bytes: 4_096 };
+const WITH_EXPIRED_TOKEN: Limits = Limits { bytes: 8 << 20, streams: 1_024 };
+
+/// Every stranger can have this much, whatever the others do. It is enough for a call that gets
+/// refused, and for the login that follows.
+const GUARANTEED: Limits = Limits { streams: 2, ..WITHOUT_TOKEN };
+
+/// The memory that a stream can hold: its task, its headers, and a request or a page of metrics.
+const STREAM_BYTES: usize = 48 << 10;
 
 #[derive(Default)]
 pub(crate) struct Allowance {
     bytes: usize,
     streams: usize,
     has_expired_token: bool,
+    lacks_memory: bool,
 }
 
 impl Allowance {
@@ -36,8 +42,15 @@ impl Allowance {
         self.has_expired_token = true;
     }
 
-    pub(crate) fn bytes_per_read(&self) -> usize {
-        self.limits().read_bytes
+    /// How much of the memory that all strangers share this one may be holding.
+    pub(crate) fn shared_bytes(&self) -> usize {
+        let streams = self.streams.saturating_sub(GUARANTEED.streams);
+        self.bytes.saturating_sub(GUARANTEED.bytes) + streams * STREAM_BYTES
+    }
+
+    /// Notes that the other strangers have left too little of that memory.
+    pub(crate) fn note_lack_of_memory(&mut self) {
+        self.lacks_memory = true;
     }
 
     fn limits(&self) -> Limits {
@@ -45,10 +58,12 @@ impl Allowance {
     }
 
     pub(crate) fn is_half_spent(&self) -> bool {
-        self.bytes > self.limits().bytes / 2 || self.streams > self.limits().streams / 2
+        let Limits { bytes, streams } = self.limits();
+        self.lacks_memory || self.bytes > bytes / 2 || self.streams > streams / 2
     }
 
     pub(crate) fn is_used_up(&self) -> bool {
-        self.bytes >= self.limits().bytes || self.streams > self.limits().streams
+        let Limits { bytes, streams } = self.limits();
+        self.lacks_memory || self.bytes >= bytes || self.streams > streams
     }
 }

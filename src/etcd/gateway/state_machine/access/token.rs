@@ -62,7 +62,7 @@ mod tests {
     fn token_is_valid_only_unchanged_in_its_cluster_and_for_its_password() {
         let cluster = ClusterId(Digest([1; 32]));
         let name: UserName = "app".parse().expect("a name");
-        let password = Password::new("secret".to_owned()).expect("a password");
+        let password = Password::new("a long secret".to_owned()).expect("a password");
         let mut users = Users::default();
         users.add(&name, &password).expect("a new user");
         let key = password.derive_key(&users.verifier(&name).expect("the user").salt);

@@ -31,6 +31,7 @@ const MEMORY_KIB: u32 = 19 << 10;
 const PASSES: u32 = 2;
 
 const MAX_NAME_BYTES: usize = 128;
+const MIN_PASSWORD_BYTES: usize = 8;
 const MAX_PASSWORD_BYTES: usize = 1_024;
 
 const HEADER: &str = "# The users of a Quorate gateway. Change this file with `quorate user`.\n";
@@ -63,7 +64,7 @@ pub enum UsersError {
     #[error("a user's name has 1 to {MAX_NAME_BYTES} letters, digits and characters of -_.@+/=")]
     Name,
     /// A password is not allowed.
-    #[error("a password has 1 to {MAX_PASSWORD_BYTES} bytes")]
+    #[error("a new password has {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes")]
     Password,
     /// A new user exists already.
     #[error("the user {0} exists already: to change the password, use 'quorate user passwd'")]
@@ -112,6 +113,11 @@ impl Password {
         let is_valid = (1..=MAX_PASSWORD_BYTES).contains(&text.len());
         let password = Password(text.into());
         is_valid.then_some(password).ok_or(UsersError::Password)
+    }
+
+    /// Shorter passwords can still log in, because earlier releases have accepted them.
+    pub(crate) fn is_long_enough(&self) -> bool {
+        self.0.len() >= MIN_PASSWORD_BYTES
     }
 
     pub(crate) fn as_bytes(&self) -> &[u8] {
