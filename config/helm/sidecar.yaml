@@ -42,11 +42,12 @@ spec:
           image: localhost/quorate:0.7.0
           args:
             - gateway
+            - --listen=127.0.0.1:2379
             - --config=/etc/quorate/config/client.toml
             - --state-dir=/var/lib/quorate
             - --advertise=http://127.0.0.1:2379
           resources:
-            requests: { cpu: 100m, memory: 384Mi }
+            requests: { cpu: 100m, memory: 512Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

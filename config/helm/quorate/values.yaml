@@ -46,6 +46,13 @@ service:
   port: 7100
   annotations: {}
 
+# The status and the metrics, at ports 7200 and 7400, need no password, so only these peers may reach them.
+networkPolicy:
+  enabled: true
+  metricsFrom:
+    - namespaceSelector:
+        matchLabels: { kubernetes.io/metadata.name: monitoring }
+
 # Covers the replicas of all releases in this namespace that have the same `group`, so enable it in only one of them.
 podDisruptionBudget:
   enabled: false
@@ -64,22 +71,25 @@ gateway:
   clientId: null
   # An existing Secret with client.key and client-tls.key.
   secret: ""
-  # An existing Secret with tls.crt, tls.key and ca.crt. With it, the gateway gets a Service, and requires client
-  # certificates from that CA. Without it, the gateway listens on loopback, for `kubectl port-forward`.
+  # An existing Secret with tls.crt and tls.key. With it, the gateway gets a Service. Without it, the gateway listens on
+  # loopback, for `kubectl port-forward`.
   tlsSecret: ""
+  # With `tlsSecret`: another Secret, whose ca.crt must have signed the certificates of the clients. Each certificate of
+  # that CA can act with your key, so use it for nothing else.
+  clientCaSecret: ""
   # An existing Secret whose key `users` is a file of `quorate user`. With it, clients need a password.
   usersSecret: ""
-  # With `usersSecret`: clients need no certificate, and `tlsSecret` needs no ca.crt.
+  # With `usersSecret`: clients need no certificate, and you need no `clientCaSecret`.
   passwordsOnly: false
   # The URLs that clients keep when they ask for the members. The certificate must be valid for them.
   # Default: the Service, https://RELEASE-gateway.NAMESPACE.svc:2379. Set this for clients outside Kubernetes.
   advertise: []
-  # Further options, e.g. [--consent], or [--tls-client-crl=/etc/quorate/tls/ca.crl] for a key of `tlsSecret`.
+  # Further options, e.g. [--consent], or [--tls-client-crl=/etc/quorate/client-ca/ca.crl] for a key of `clientCaSecret`.
   args: []
   resources:
-    requests: { cpu: 100m, memory: 384Mi }
+    requests: { cpu: 100m, memory: 512Mi }
 
-# Saves the ledger on a volume of its own. `clientId` and `secret` are as for the gateway; the client must read all keys.
+# Saves the ledger on a volume of its own. `clientId` and `secret` are as for the gateway. Use a client with `--allow r:`.
 ledger:
   enabled: false
   clientId: null

@@ -156,7 +156,13 @@ class Story:
             guide.follow("Check the cluster")
 
     def back_up(self, party):
-        self.guide("backup.md", acme=party).follow("Start the services")
+        guide = self.guide("backup.md", acme=party).follow("Create keys for the backups")
+        if f" {party.name}-backup " in self.as_admin(party.name, "quorate client list"):
+            self.guide("keys.md", acme=party).follow("The client for backups")
+        else:
+            guide.follow("Propose the client")
+        guide.words["CLIENT_ID"] = lambda: guide.printed(rf"^ *(\d+) +{party.name}-backup ")
+        guide.follow("Start the services")
 
     def monitor(self, party):
         guide = self.guide("monitoring.md", acme=party).follow("Install the alerts")
@@ -262,7 +268,6 @@ class Story:
         self.send_file("change", "dune", "acme")
         guide.follow("Install the new keys")
         self.as_admin("dune", "scp keys/client*.key root@dune.example:/etc/quorate/keys")
-        self.parties["dune"].host.run("systemctl restart quorate-ledger quorate-snapshots")
 
     def upgrade_from_the_previous_release(self):
         # The guides describe this release, so the cluster was founded with it, and first has to roll back.

@@ -45,7 +45,7 @@ for id in 1 2 3; do
     "$QUORATE" node --config "$party/config/replica.toml" >"$directory/log-$id" 2>&1 &
     pids[id]=$!
 done
-as_root systemctl enable --now quorate{,-gateway,-ledger,-snapshots}
+as_root systemctl enable --now quorate{,-gateway}
 is_ready() { curl --fail --silent 127.0.0.1:7200/readyz; }
 await "the replica serves" 120 is_ready
 prints "written" as_operator "quorate put acme/greeting hello --config config/client.toml"
@@ -55,6 +55,21 @@ await "the gateway serves" 60 etcdctl_on_socket put acme/etcd works
 [[ ! -e $root/etc/quorate/keys/replica.key && ! -e $root/var/lib/quorate-replica/replica.key ]] ||
     fail "the first voting key must be deleted"
 
+say "the backups get a client that can only read"
+as_party() { "$QUORATE" "${@:2}" --config "$directory/$1/config/client.toml"; }
+approve() { # PROPOSAL
+    local party digest
+    digest=$(as_party dune proposal show "$1" -o json | jq -r .digest)
+    for party in bolt cora; do
+        as_party "$party" proposal approve "$1" --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
+    done
+}
+as_operator "quorate client add backup --allow r: --dir next --admin-key keys/admin.key --config config/client.toml" >/dev/null
+approve acme/1
+as_operator "mv next/keys/* keys && sed 's/^id = .*/id = 4/; s|keys/client|keys/backup|' config/client.toml >config/backup.toml"
+as_root systemctl enable --now quorate-{ledger,snapshots}
+await "the backups have started" 60 as_root ls /var/lib/quorate-{ledger,snapshots}/cluster.toml
+
 say "a compromised replica reads no other key, and changes nothing that others trust"
 # As the replica's user, in the host's view of the files, and in that of its unit.
 escaped() { as_root runuser -u quorate -- sh -c "$1" 2>/dev/null; }
@@ -62,7 +77,7 @@ confined() { as_root nsenter --mount --target "$(property MainPID quorate)" runu
 confined "cat /run/credentials/quorate.service/replica-tls.key /etc/quorate/config/cluster.toml" >/dev/null
 escaped "touch /var/lib/quorate-replica/cluster.toml"
 gateway=$(property MainPID quorate-gateway)
-for file in /etc/quorate/keys/{admin,client,client-tls}.key /var/lib/quorate-{gateway,ledger,snapshots}/cluster.toml \
+for file in /etc/quorate/keys/{admin,client,client-tls,backup}.key /var/lib/quorate-{gateway,ledger,snapshots}/cluster.toml \
     "/proc/$gateway/root/run/credentials/quorate-gateway.service/client.key"; do
     as_root test -s "$file"
     if escaped "cat $file" || confined "cat $file"; then fail "the replica can read $file"; fi
@@ -91,12 +106,8 @@ takes_port 7400
 as_root systemctl start quorate-ledger
 
 say "each service saves new epochs, and the replica restarts after a crash"
-as_party() { "$QUORATE" "${@:2}" --config "$directory/$1/config/client.toml"; }
 as_party dune member move 3 --address localhost:7113 --admin-key "$directory/dune/keys/admin.key" >/dev/null
-digest=$(as_party dune proposal show dune/1 -o json | jq -r .digest)
-for party in bolt cora; do
-    as_party "$party" proposal approve dune/1 --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
-done
+approve dune/1
 for service in replica gateway ledger snapshots; do
     await "the $service has saved the new address" 120 grep -q localhost:7113 "$root/var/lib/quorate-$service/cluster.toml"
 done

@@ -71,22 +71,23 @@ done
 upgrade acme "${options[@]}"
 rolled_out deployment/acme-gateway
 kubectl exec deployment/acme-gateway -- quorate put acme/greeting hello
-upgrade acme --set gateway.tlsSecret=acme-tls
+upgrade acme --set gateway.tlsSecret=acme-tls,gateway.clientCaSecret=acme-client-ca
 address=$(kubectl get service acme-gateway --output 'jsonpath={.spec.clusterIP}')
 mkdir tls
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=authority -keyout ca.key -out tls/ca.crt 2>/dev/null
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=gateway -addext "subjectAltName=IP:$address,DNS:acme-gateway.quorate.svc" \
     -addext basicConstraints=CA:FALSE -CA tls/ca.crt -CAkey ca.key -keyout tls/tls.key -out tls/tls.crt 2>/dev/null
 kubectl create secret generic acme-tls --from-file tls
+kubectl create secret generic acme-client-ca --from-file tls/ca.crt
 get=(etcdctl --endpoints "https://$address:2379" --cacert tls/ca.crt get acme/greeting)
 await "the gateway serves with TLS" 240 prints hello "${get[@]}" --cert tls/tls.crt --key tls/tls.key
 ! "${get[@]}" --command-timeout 1s &>/dev/null || fail "the gateway serves a client without a certificate"
 prints https://acme-gateway.quorate.svc:2379 etcdctl --endpoints "https://$address:2379" --cacert tls/ca.crt \
     --cert tls/tls.crt --key tls/tls.key member list || fail "the gateway does not advertise its Service"
-"$QUORATE" user add app --users users <<<secret
+"$QUORATE" user add app --users users <<<"correct horse"
 kubectl create secret generic acme-users --from-file users
 upgrade acme --set gateway.usersSecret=acme-users,gateway.passwordsOnly=true
-await "the gateway serves with a password" 240 prints hello "${get[@]}" --user app:secret
+await "the gateway serves with a password" 240 prints hello "${get[@]}" --user "app:correct horse"
 ! "${get[@]}" --user app:wrong &>/dev/null || fail "the gateway serves a client with a wrong password"
 prints "$replica" kubectl get pod acme-0 --output json || fail "the replica has restarted"
 ! prints acme-client kubectl get pod acme-0 --output json || fail "the replica's pod has the client's keys"

@@ -49,7 +49,12 @@ lint() {
     helm lint --strict --quiet "${chart[@]}"
     helm lint --strict --quiet "${chart[@]}" --set recover=true,podDisruptionBudget.enabled=true,podDisruptionBudget.minAvailable=3 \
         --set ledger.enabled=true,ledger.clientId=0,ledger.secret=keys,snapshots.enabled=true,snapshots.clientId=0,snapshots.secret=keys \
-        --set gateway.enabled=true,gateway.clientId=0,gateway.secret=keys,gateway.tlsSecret=tls,gateway.usersSecret=users
+        --set gateway.enabled=true,gateway.clientId=0,gateway.secret=keys,gateway.tlsSecret=tls,gateway.usersSecret=users \
+        --set gateway.clientCaSecret=clients
+    if helm template "${chart[@]}" --set gateway.enabled=true,gateway.clientId=0,gateway.secret=keys,gateway.tlsSecret=tls &>/dev/null; then
+        echo "the chart must require a CA that is only for the gateway's clients" >&2
+        exit 1
+    fi
     for unit in config/systemd/*.service; do
         systemd-analyze security --offline=true --threshold=29 "$unit" | tail -n 1
     done

@@ -73,12 +73,17 @@ spec:
             - --tls-cert=/etc/quorate/tls/tls.crt
             - --tls-key=/etc/quorate/tls/tls.key
             {{- if not $own.passwordsOnly }}
-            - --tls-client-ca=/etc/quorate/tls/ca.crt
+            {{- if or (not $own.clientCaSecret) (eq $own.clientCaSecret $own.tlsSecret) }}
+            {{- fail "every certificate of the clients' CA acts with your key: set gateway.clientCaSecret to a Secret of its own, or use gateway.passwordsOnly" }}
+            {{- end }}
+            - --tls-client-ca=/etc/quorate/client-ca/ca.crt
             {{- end }}
             {{- /* Clients that ask for the members keep only these URLs. The Service leads to all pods. */}}
             {{- range $own.advertise | default (list (printf "https://%s.%s.svc:2379" $name $.Release.Namespace)) }}
             - {{ printf "--advertise=%s" . | quote }}
             {{- end }}
+            {{- else }}
+            - --listen=127.0.0.1:2379
             {{- end }}
             {{- if $own.usersSecret }}
             - --users=/etc/quorate/users/users
@@ -120,6 +125,9 @@ spec:
             {{- if $own.tlsSecret }}
             - { name: tls, mountPath: /etc/quorate/tls, readOnly: true }
             {{- end }}
+            {{- if $own.clientCaSecret }}
+            - { name: client-ca, mountPath: /etc/quorate/client-ca, readOnly: true }
+            {{- end }}
             {{- if $own.usersSecret }}
             - { name: users, mountPath: /etc/quorate/users, readOnly: true }
             {{- end }}
@@ -133,6 +141,10 @@ spec:
             items: [{ key: client.key, path: client.key }, { key: client-tls.key, path: client-tls.key }]
         {{- with $own.tlsSecret }}
         - name: tls
+          secret: { secretName: {{ quote . }}, defaultMode: 288 }
+        {{- end }}
+        {{- with $own.clientCaSecret }}
+        - name: client-ca
           secret: { secretName: {{ quote . }}, defaultMode: 288 }
         {{- end }}
         {{- with $own.usersSecret }}
