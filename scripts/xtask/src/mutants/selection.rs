@@ -10,11 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The code that is mutated.
-const COVERED: [&str; 5] = [
+const COVERED: [&str; 7] = [
     "src/protocol",
     "src/runtime/driver",
     "src/runtime/storage",
     "src/runtime/client",
+    "src/runtime/ledger",
+    "src/ops/admin",
     "src/etcd/gateway",
 ];
 

@@ -1,28 +1,42 @@
-//! Restores from the irregular disks that an outage leaves, drawn at random (RS-1 to RS-4).
+//! Restores of random histories, and from the irregular disks that an outage leaves (RS-1 to RS-5).
 //!
 //! All inputs come from one correct cluster with correct clocks. The examples in `restore` cover
-//! forks, forgeries, wrong clocks and the new cluster.
+//! forks, forgeries and wrong clocks.
+//!
+//! | module | contains |
+//! | --- | --- |
+//! | `history` | the operations and commands |
+//! | `run`, `inputs` | the faults of the network, and the files that survive |
+//! | `oracle` | which batches a restore must find in those files |
+//! | `content` | what the restored cluster must contain |
 
+mod content;
+mod history;
 mod inputs;
 mod oracle;
 mod run;
 
+use history::History;
 use inputs::Inputs;
 use oracle::{Contents, Continuation, Refusal};
 use quorate_core::random::Random;
 use quorate_core::types::{Seq, Timestamp};
-use quorate_kv::{KeyValue, StoreSummary};
+use quorate_kv::KeyValue;
 use quorate_ledger::restore::{
-    LaterChange, LaterDecision, RestoreError, RestoreInput, RestoreOptions, Restored, Until,
-    restore,
+    LaterDecision, RestoreError, RestoreInput, RestoreOptions, Restored, Until, restore,
 };
-use quorate_state::{Base, RawService, RawSnapshot};
+use quorate_state::RawService;
 use run::Run;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use world::Cluster;
 
 const MARGIN: u64 = 1_000;
 const USUAL_SEEDS: u64 = 7;
+
+const HISTORIES: u64 = 80;
+const BATCHES: u64 = 48;
+const STOPS: usize = 4;
 
 /// A change of the protocol changes what each seed leads to. So the test goes on with further seeds
 /// if the usual ones have missed a situation.
@@ -44,6 +58,48 @@ fn further_outages_are_restored_or_refused() {
     for seed in USUAL_SEEDS..4 * USUAL_SEEDS {
         restore_after_outages(seed, &mut Reached::default());
     }
+}
+
+/// A history without faults is cheap, so these are longer, and there are more of them.
+#[test]
+fn restored_content_follows_the_specification() {
+    let mut reached = Reached::default();
+    for seed in 0..HISTORIES {
+        println!("seed {seed}");
+        let random = &mut Random::new(seed);
+        let History { cluster, ledger, states, .. } = History::draw(BATCHES, random);
+        for _ in 0..STOPS {
+            let end = random.between(BATCHES / 2, BATCHES);
+            let stop = random.between(1, end);
+            let until = match random.below(6) {
+                0 => Until::End,
+                1 => Until::Time(history::time_of(stop.min(end - 1))),
+                _ => Until::Seq(Seq(stop)),
+            };
+            let records = ledger[..end as usize].iter().cloned().map(Ok);
+            let input = RestoreInput {
+                name: "ledger".to_owned(),
+                is_disk: false,
+                records: Box::new(records),
+            };
+            let restored = restore_in(&cluster, vec![input], until).expect("a valid ledger");
+            let expected = match until {
+                Until::End => end,
+                Until::Time(_) => stop.min(end - 1),
+                Until::Seq(_) => stop,
+            };
+            assert_eq!((restored.seq, restored.end), (Seq(expected), Seq(end)));
+            content::assert_base(
+                &restored,
+                &states[expected as usize],
+                &states[end as usize],
+                &mut reached,
+            );
+            content::assert_founding(&cluster.genesis, &restored.base, random, &mut reached);
+        }
+    }
+    println!("{:#?}", reached.0);
+    assert!(reached.0.values().all(|count| *count > 0), "a situation is never reached");
 }
 
 fn restore_after_outages(seed: u64, reached: &mut Reached) {
@@ -77,28 +133,36 @@ fn draw_end(run: &Run, acknowledged: Seq, random: &mut Random) -> Until {
     }
 }
 
+fn restore_in(
+    cluster: &Cluster,
+    inputs: Vec<RestoreInput<RestoreError>>,
+    until: Until,
+) -> Result<Restored, RestoreError> {
+    let service: Arc<dyn RawService> = Arc::new(KeyValue);
+    let options = RestoreOptions { until, revision_margin: MARGIN };
+    let genesis = Arc::clone(&cluster.genesis);
+    restore(genesis, &service, cluster.signatures.clone(), inputs, options, |_| Ok(None))
+}
+
 fn restore_from(run: &Run, inputs: &Inputs, until: Until) -> Result<Restored, Refusal> {
     let cluster = run.cluster.with_file(inputs.proofs_in_cluster_file.clone());
-    let service: Arc<dyn RawService> = Arc::new(KeyValue);
     let files = inputs.files.iter().enumerate().map(|(index, file)| RestoreInput {
         name: index.to_string(),
         is_disk: file.is_disk,
         records: Box::new(file.records.iter().cloned().map(Ok)),
     });
-    let options = RestoreOptions { until, revision_margin: MARGIN };
-    restore(cluster.genesis, &service, cluster.signatures, files.collect(), options, |_| Ok(None))
-        .map_err(|error| match error {
-            RestoreError::Gap(_) => Refusal::Gap,
-            RestoreError::BeforeStart => Refusal::BeforeStart,
-            RestoreError::BeyondEnd(end) => Refusal::BeyondEnd(end),
-            RestoreError::Replaced { decided } => Refusal::Replaced { decided },
-            RestoreError::ViewChange { after, .. } => Refusal::ViewChange { after },
-            RestoreError::Incomplete { end, proof } => match proof {
-                LaterDecision::Epoch(_) => Refusal::UnreachedEpoch { end },
-                LaterDecision::Batch { .. } => Refusal::UnreachedBatch { end },
-            },
-            other => panic!("genuine inputs are refused: {other}"),
-        })
+    restore_in(&cluster, files.collect(), until).map_err(|error| match error {
+        RestoreError::Gap(_) => Refusal::Gap,
+        RestoreError::BeforeStart => Refusal::BeforeStart,
+        RestoreError::BeyondEnd(end) => Refusal::BeyondEnd(end),
+        RestoreError::Replaced { decided } => Refusal::Replaced { decided },
+        RestoreError::ViewChange { after, .. } => Refusal::ViewChange { after },
+        RestoreError::Incomplete { end, proof } => match proof {
+            LaterDecision::Epoch(_) => Refusal::UnreachedEpoch { end },
+            LaterDecision::Batch { .. } => Refusal::UnreachedBatch { end },
+        },
+        other => panic!("genuine inputs are refused: {other}"),
+    })
 }
 
 fn check(run: &Run, inputs: &Inputs, until: Until, acknowledged: Seq, reached: &mut Reached) {
@@ -116,7 +180,15 @@ fn check(run: &Run, inputs: &Inputs, until: Until, acknowledged: Seq, reached: &
     match result {
         Ok(restored) => {
             assert_report(&restored, &history, contents);
-            assert_base(&restored, &history);
+            // These short histories need not reach each kind of content.
+            let states = &history.states;
+            let unneeded = &mut Reached::default();
+            content::assert_base(
+                &restored,
+                &states[&restored.seq],
+                &states[&history.end],
+                unneeded,
+            );
             reached.note_success(&restored, contents);
         }
         Err(refusal) => {
@@ -143,28 +215,6 @@ fn assert_report(restored: &Restored, history: &Continuation, contents: &Content
     assert_eq!(restored.has_epoch_ended, last_epoch_start > Some(&restored.seq));
 }
 
-/// RS-3, RS-4
-fn assert_base(restored: &Restored, history: &Continuation) {
-    let at_stop = &history.states[&restored.seq];
-    assert_eq!(restored.time, at_stop.agreed().time);
-    assert_eq!(restored.parameters, at_stop.configuration().parameters);
-
-    let at_end = history.states[&history.end].state();
-    let revision = StoreSummary::of(&RawSnapshot::new(at_end.tree())).revision + MARGIN;
-    let summary = StoreSummary::of(&restored.base.data());
-    assert_eq!(summary.revision, revision);
-    assert_eq!(summary.history_bytes, 0);
-
-    // No client gains a right in these runs, so each must be as it is at the end.
-    let clients = at_end.clients_since(None).map(|(_, record)| record).collect();
-    let expected = Base::new(&KeyValue, at_stop.state().tree().clone(), clients, Some(revision));
-    assert_eq!(restored.base.digest(), expected.digest());
-    assert!(
-        Base::from_tree(expected.into_tree()).is_some(),
-        "it has entries that no base may have"
-    );
-}
-
 /// How often each situation has occurred.
 #[derive(Default)]
 struct Reached(BTreeMap<&'static str, usize>);
@@ -186,10 +236,7 @@ impl Reached {
     }
 
     fn note_success(&mut self, restored: &Restored, contents: &Contents) {
-        let has = |change| restored.later_changes.iter().any(|(_, later)| *later == change);
-        self.note("later revocation", has(LaterChange::Revoked));
-        self.note("later keys", has(LaterChange::KeysReplaced));
-        self.note("later rights", has(LaterChange::RightsLowered));
+        self.note("later change of a client", !restored.later_changes.is_empty());
         self.note("stop below the latest state", restored.seq < contents.latest_state());
         self.note("accepted view change", restored.view_change_after.is_some());
         let is_mixed = restored.left_out.is_some_and(|left| left.decided > 0 && left.prepared > 0);

@@ -1,18 +1,15 @@
 //! Runs a cluster on a bad network, and copies its disks between any two messages.
 
-use crate::commands::{approved, key, keys_for, name, party, revoke};
+use super::history;
 use quorate_core::random::Random;
 use quorate_core::types::{ReplicaId, Seq, Span};
 use quorate_execution::Executor;
 use quorate_kv::KeyValue;
-use quorate_message::{
-    Change, ClientChange, LedgerRecord, Parameters, PeerMessage, PreparedCertificate,
-};
+use quorate_message::{Basis, Change, LedgerRecord, Parameters, PeerMessage, PreparedCertificate};
 use quorate_replica::ReplicaSettings;
-use quorate_state::Rights;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use world::{Cluster, Disk, Flight, R0, START_TIME, Signatures, World, client_key, put};
+use world::{Cluster, Disk, Flight, R0, World};
 
 const ROUNDS: u64 = 7;
 pub const CHECKPOINT_INTERVAL: u64 = 4;
@@ -83,11 +80,7 @@ impl Run {
             batch_items: 1,
             ..Parameters::default()
         };
-        // Commands have real signatures of the administrator and the new keys, which the model
-        // would refuse.
-        let forgeable = [client_key(99), key(70), key(71)].map(|key| key.public()).into();
-        let signatures = Signatures::Modelled { forgeable };
-        let cluster = Cluster::with_signatures(4, 4, parameters, signatures);
+        let cluster = history::cluster(parameters);
         let settings = ReplicaSettings { eager_batches: u64::MAX, ..ReplicaSettings::default() };
         let mut world = World::of(cluster.clone(), settings);
         for node in &mut world.nodes {
@@ -96,9 +89,10 @@ impl Run {
 
         world.hold(|_| true);
         let mut outages = Vec::new();
+        let mut operations = draw_operations(&cluster, random).into_iter();
         for round in 0..ROUNDS {
-            for number in 3 * round + 1..=3 * round + 3 {
-                world.submit_to_all(&world.request(0, number, 0, &[&operation(&cluster, number)]));
+            for (number, operation) in (3 * round + 1..=3 * round + 3).zip(&mut operations) {
+                world.submit_to_all(&world.request(0, number, 0, &[&operation]));
             }
             play_round(&mut world, &mut outages, random);
         }
@@ -128,29 +122,27 @@ impl Run {
     }
 }
 
-/// Most requests are writes. One ends the epoch, and three take something from a client.
-fn operation(cluster: &Cluster, number: u64) -> Vec<u8> {
-    let change = match number {
-        4 => {
+/// Draws three operations for each round. One of them ends the epoch.
+///
+/// They are drawn for the first state, so a command is refused if an earlier one had its subject.
+fn draw_operations(cluster: &Cluster, random: &mut Random) -> Vec<Vec<u8>> {
+    let first = Executor::genesis(&cluster.genesis, Arc::new(KeyValue));
+    let end_of_epoch = random.between(2, 8);
+    let mut serials = 1..;
+    let draw = |number| {
+        let change = if number == end_of_epoch {
             let from = cluster.epoch.parameters;
-            Change::SetParameters {
-                from,
-                to: Parameters { batch_bytes: from.batch_bytes + 1, ..from },
-            }
-        }
-        8 => Change::Client(revoke("client-1", party("admin-0"))),
-        12 => Change::Client(ClientChange::Rotate {
-            request: keys_for(cluster, "client-2", party("admin-0"), 70),
-            overlap: Span::ZERO,
-        }),
-        16 => Change::Client(ClientChange::SetRights {
-            name: name("client-3"),
-            from: Rights::default(),
-            to: Rights { max_rate: Some(4), ..Rights::default() },
-        }),
-        _ => return put(&(number % 5).to_string(), &number.to_string()),
+            let to = Parameters { batch_bytes: from.batch_bytes + 1, ..from };
+            Change::SetParameters { from, to }
+        } else if random.in_thousand(250) {
+            history::draw_change(cluster, first.state(), random)
+        } else {
+            return history::draw_operation(first.state(), 1, random).to_bytes();
+        };
+        let basis = Basis::first(&cluster.genesis.cluster());
+        history::approved(cluster, basis, serials.next().expect("there is no end"), change)
     };
-    approved(cluster, number / 4, START_TIME, change).to_operation().to_vec()
+    (1..=3 * ROUNDS).map(draw).collect()
 }
 
 fn play_round(world: &mut World, outages: &mut Vec<Outage>, random: &mut Random) {
