@@ -90,13 +90,13 @@ fn hostile_parties_stay_within_the_worst_case_whatever_they_are_given() {
     }
 }
 
-/// The control of those runs: if we published two thirds of the worst case, they would fail.
+/// The control of those runs: they come close enough to the worst case to refute a figure of 24 s.
 #[test]
-fn schedule_exceeds_two_thirds_of_the_worst_case() {
+fn schedule_takes_most_of_the_worst_case() {
     let options = Options { hostile_party: true, worst_case: true, ..Options::default() };
     let changes = vec![544_693, 233_527, 961_347, 326_226];
     let report = run(Options { seed: 983_248, changes, directed: true, ..options });
-    assert!(report.waits[&Wait::Outcome] > Span::seconds(20));
+    assert!(report.waits[&Wait::Outcome] > Span::seconds(24));
 }
 
 /// TR-3: the moves can hold up a replica that is behind, but not for the extension of a slow link.
