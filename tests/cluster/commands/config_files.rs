@@ -287,7 +287,11 @@ fn commented_settings_are_valid_and_show_the_defaults() {
     uncomment(replica);
     uncomment(client);
     let config = ReplicaConfig::load(replica).expect("all entries are known");
-    assert_eq!(config.settings, quorate_replica::ReplicaSettings::default());
+    // The default of the ceiling depends on the size of the cluster, and the file shows it for four.
+    let max_view_change_timeout = Some(quorate_core::types::Span::seconds(3));
+    let defaults =
+        quorate_replica::ReplicaSettings { max_view_change_timeout, ..Default::default() };
+    assert_eq!(config.settings, defaults);
     assert_eq!(config.limits, ConnectionLimits::default());
     assert_eq!(config.storage, StorageSettings::default());
     assert_eq!(config.log, LogSettings::default());
