@@ -150,7 +150,16 @@ impl Gateway {
             serializable_age: options.serializable_age.map(Into::into),
             ..Limits::DEFAULT
         };
-        let driver = Driver::start(client.clone(), limits);
+        let driver = Driver::start(client.clone(), limits, tasks::follow_heartbeats);
+        Gateway::with_driver(client, cluster, options, driver)
+    }
+
+    fn with_driver(
+        client: KeyValueClient,
+        cluster: ClusterId,
+        options: GatewayOptions,
+        driver: Arc<Driver>,
+    ) -> Gateway {
         let quorum = driver.quorum.clone();
         Gateway(Arc::new(Inner {
             cluster,

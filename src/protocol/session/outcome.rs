@@ -143,6 +143,13 @@ pub struct ReplicaResponses {
 }
 
 impl ReplicaResponses {
+    /// The responses of four correct replicas that are all up to date.
+    #[cfg(feature = "testing")]
+    pub fn unanimous(result: Blob) -> ReplicaResponses {
+        let results = vec![result; 4];
+        ReplicaResponses { results, min_up_to_date: 2, weak_quorum: 2, watch_revision: 0 }
+    }
+
     /// The latest value of a number that only grows, from the number in each answer. At least one
     /// correct replica has reached it, and it includes every write that was acknowledged before the
     /// read began. None if the answers do not tell.

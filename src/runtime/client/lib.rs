@@ -93,6 +93,8 @@ mod ledger;
 mod metrics;
 mod pacing;
 mod request_watch;
+#[cfg(feature = "testing")]
+mod scripted;
 mod subscriptions;
 mod survey;
 mod task;
@@ -148,6 +150,8 @@ pub mod internal {
     pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
     #[cfg(feature = "metrics")]
     pub use crate::metrics::ReplicaMetrics;
+    #[cfg(feature = "testing")]
+    pub use crate::scripted::{Answer, Asked, Script};
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader, is_refused};
     pub use crate::writers::Writers;
     pub use quorate_message::ActiveEpoch;

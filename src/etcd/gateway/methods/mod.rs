@@ -9,6 +9,8 @@ mod lease;
 mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod receipts;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 use std::pin::Pin;

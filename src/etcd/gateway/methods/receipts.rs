@@ -280,7 +280,7 @@ fn invalid(problem: impl ToString) -> Status {
 async fn list_policies(gateway: &Gateway) -> Result<Value, Status> {
     match policies(gateway.0.client.client()).await {
         Ok(all) => Ok(json!({ "policies": Vec::from_iter(all.iter().map(ListedPolicy::new)) })),
-        Err(QueryError::Client(error @ Error::NotAuthorised(_))) => Err(errors::of(&error)),
+        Err(QueryError::Client(error)) => Err(errors::of(&error)),
         Err(error) => Err(Status::unavailable(error.to_string())),
     }
 }

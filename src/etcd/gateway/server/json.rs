@@ -34,7 +34,7 @@ const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 const REQUIRE_LEADER_HEADER: &str = "grpc-metadata-hasleader";
 
 /// Paths after their prefix, with those of gRPC that they stand for.
-const PATHS: [(&str, &str); 27] = [
+pub(crate) const PATHS: [(&str, &str); 27] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
     ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
@@ -227,7 +227,7 @@ fn from_json(kind: MessageDescriptor, body: &[u8]) -> Result<DynamicMessage, Sta
 
 /// The body of a call of gRPC, with a message for each object. All are parsed before any is carried
 /// out.
-pub(super) fn frames_of(method: &MethodDescriptor, body: &[u8]) -> Result<Bytes, Status> {
+pub(crate) fn frames_of(method: &MethodDescriptor, body: &[u8]) -> Result<Bytes, Status> {
     let mut frames = BytesMut::new();
     let mut rest = body;
     loop {
@@ -260,7 +260,7 @@ fn first_value_length(text: &[u8]) -> usize {
 }
 
 /// The messages of an answer of gRPC.
-struct Messages {
+pub(crate) struct Messages {
     kind: MessageDescriptor,
     body: Body,
     received: BytesMut,
@@ -269,13 +269,13 @@ struct Messages {
 }
 
 impl Messages {
-    fn of(response: Response<Body>, kind: MessageDescriptor) -> Messages {
+    pub(crate) fn of(response: Response<Body>, kind: MessageDescriptor) -> Messages {
         let status = Status::from_header_map(response.headers());
         Messages { kind, body: response.into_body(), received: BytesMut::new(), status }
     }
 
     /// The next message in JSON; none at the end.
-    async fn next(&mut self) -> Result<Option<Value>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Value>, Status> {
         loop {
             if let Some(status) = self.status.take() {
                 return if status.code() == Code::Ok { Ok(None) } else { Err(status) };

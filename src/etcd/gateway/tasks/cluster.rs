@@ -132,8 +132,8 @@ pub(crate) async fn size(client: &Client) -> Result<Size, Error> {
             sizes.push(data_bytes);
         }
     }
-    let revision = answers.reached(revisions).unwrap_or(0);
-    let data_bytes = answers.reached(sizes).unwrap_or(0);
+    let revision = answers.reached(revisions).ok_or(Error::Unreadable)?;
+    let data_bytes = answers.reached(sizes).ok_or(Error::Unreadable)?;
     let quota_bytes = current_epoch(client).parameters.data_bytes;
     Ok(Size { revision, data_bytes, quota_bytes })
 }

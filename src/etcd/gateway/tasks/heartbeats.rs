@@ -33,7 +33,7 @@ impl Quorum {
 }
 
 /// Follows the heartbeats, and the epochs that say whose heartbeats count, until the client is closed.
-pub(super) async fn follow(driver: Weak<Driver>, client: Client, has_quorum: watch::Sender<bool>) {
+pub(crate) async fn follow(driver: Weak<Driver>, client: Client, has_quorum: watch::Sender<bool>) {
     let began = std::time::Instant::now();
     let mut was_stalled = false;
     let ticks = async {

@@ -5,11 +5,11 @@ mod cluster;
 mod heartbeats;
 
 pub(crate) use cluster::size;
-pub(crate) use heartbeats::Quorum;
+pub(crate) use heartbeats::{Quorum, follow as follow_heartbeats};
 
 use crate::api::etcdserverpb::WatchRequest;
 use crate::state_machine::{Answer, Answered, Call, CallId, Limits, Machine, Output, Ticket};
-use quorate_client::KeyValueClient;
+use quorate_client::{Client, KeyValueClient};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Instant, Span};
 use quorate_net::Alarm;
@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tonic::Status;
 
@@ -74,7 +74,12 @@ impl Drop for Task {
 }
 
 impl Driver {
-    pub(crate) fn start(client: KeyValueClient, limits: Limits) -> Arc<Driver> {
+    /// `follow` is the task that reports whether the cluster has a quorum.
+    pub(crate) fn start<Following: Future<Output = ()> + Send + 'static>(
+        client: KeyValueClient,
+        limits: Limits,
+        follow: impl FnOnce(Weak<Driver>, Client, watch::Sender<bool>) -> Following,
+    ) -> Arc<Driver> {
         let (quorum, has_quorum) = Quorum::new();
         let earlier_deadline = Arc::new(Notify::new());
         let answered = Answered::default();
@@ -86,11 +91,8 @@ impl Driver {
         };
         Arc::new_cyclic(|driver| {
             let timers = tokio::spawn(run_timers(driver.clone(), Arc::clone(&earlier_deadline)));
-            let heartbeats = tokio::spawn(heartbeats::follow(
-                driver.clone(),
-                client.client().clone(),
-                has_quorum,
-            ));
+            let heartbeats =
+                tokio::spawn(follow(driver.clone(), client.client().clone(), has_quorum));
             Driver {
                 state: Mutex::new(state),
                 client,
