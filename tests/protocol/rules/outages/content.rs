@@ -5,14 +5,15 @@
 
 use super::Reached;
 use super::history::BOUNDS;
-use crate::commands::{key, name};
+use crate::commands::{key, name, party};
 use quorate_core::name::Name;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_execution::Executor;
 use quorate_kv::{
-    Action, ChangeCause, ChangeRequest, ConsentOperation, HistoryQuery, KeyValue, KvOperation,
-    KvOutcome, KvRefusal, KvResult, LeaseOperation, Range, RecordedChange, StoreSummary,
+    Action, ChangeCause, ChangeRequest, ConsentOperation, Edit, HistoryQuery, KeyValue,
+    KvOperation, KvOutcome, KvRefusal, KvResult, LeaseOperation, Range, RecordedChange,
+    StoreSummary,
 };
 use quorate_ledger::restore::{LaterChange, Restored};
 use quorate_message::origin::number_clients;
@@ -32,7 +33,8 @@ impl Inspector {
 
     fn of(state: &State) -> Inspector {
         let mut state = state.clone();
-        state.set_client(Inspector::CLIENT, ClientRecord::default(), Inspector::NOW.seq);
+        let record = ClientRecord { owner: party("admin-0"), ..ClientRecord::default() };
+        state.set_client(Inspector::CLIENT, record, Inspector::NOW.seq);
         Inspector(state)
     }
 
@@ -155,6 +157,12 @@ fn assert_data(base: &Base, at_stop: &State, revision: u64, reached: &mut Reache
     assert_eq!(new.leases(), old.leases());
     assert_eq!(new.consents(), old.consents());
     assert_eq!(new.requests(), []);
+    // The old cluster may have given out later numbers, and a late approval must not fit a new request.
+    let proposal = ConsentOperation::Propose(vec![Edit::put("b", "")].into());
+    if let Ok(KvOutcome::Request(request, _)) = new.try_ask(KvOperation::Consent(proposal)) {
+        assert!(request.number > revision, "{request:?}");
+        reached.note("a first change request", old.requests().is_empty());
+    }
     reached.note("permanent entries", !old.consents().is_empty());
     reached.note("change requests", !old.requests().is_empty());
 
