@@ -66,7 +66,7 @@ install --directory --owner 65534 "$directory/foreign"
 refuses "belongs to another user" --listen "unix:$directory/foreign/gateway.sock"
 refuses "other users can write" --listen unix:/tmp/gateway.sock
 refuses "there is no group" --listen "unix:$socket" --socket-group no-such-group
-refuses "needs --listen unix:" --socket-group daemon
+refuses "needs --listen unix:" --listen 127.0.0.1:0 --socket-group daemon
 say "socket: other users can neither connect nor take it over, and it survives SIGKILL"
 
 "$QUORATE" user add app --users "$directory/users" <<<"correct horse" >/dev/null
