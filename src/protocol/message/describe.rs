@@ -94,7 +94,7 @@ fn parameter_changes(from: &Parameters, to: &Parameters) -> String {
 }
 
 fn replacing(replaces: Option<&ReplicaRef>) -> String {
-    replaces.map_or_else(String::new, |old| format!(", in the place of {old}"))
+    replaces.map_or_else(String::new, |old| format!("; in the place of {old}"))
 }
 
 impl fmt::Display for ReplicaRef {
@@ -156,10 +156,10 @@ impl fmt::Display for Change {
             Change::Admit { replica, address, replaces } => {
                 write!(
                     out,
-                    "admit {replica}; fingerprint {}; at {}{}",
+                    "admit {replica}{}; fingerprint {}; at {}",
+                    replacing(replaces.as_ref()),
                     replica_fingerprint(replica.id, address, replica.identity),
                     quote(address),
-                    replacing(replaces.as_ref())
                 )
             }
             Change::Remove(replica) => write!(out, "remove {replica}"),
@@ -180,10 +180,10 @@ impl fmt::Display for Change {
                 } = &**party;
                 write!(
                     out,
-                    "add party {name}; fingerprint {}; replica {replica} at {}{}; client {name} {}",
+                    "add party {name}; fingerprint {}; replica {replica}{}; at {}; client {name} {}",
                     party.fingerprint(),
-                    quote(address),
                     replacing(replaces.as_ref()),
+                    quote(address),
                     rights(granted),
                 )
             }

@@ -172,6 +172,24 @@ impl Powers {
         }
     }
 
+    /// Points out each member that a proposal takes from another party than the proposer, unless that
+    /// party leaves.
+    pub(super) fn describe_displaced_replicas(&self, proposal: &ChangeProposal) -> Vec<String> {
+        let staying = self.after(proposal).parties;
+        let describe = |change: &Change| {
+            let (Change::Admit { replaces: Some(old), .. }
+            | Change::AddParty { replaces: Some(old), .. }
+            | Change::Remove(old)) = change
+            else {
+                return None;
+            };
+            let party = self.members.get(&old.id)?.party()?;
+            let is_displaced = *party != proposal.id.proposer && staying.contains(party);
+            is_displaced.then(|| format!("{party} stays a party, but LOSES its replica {}", old.id))
+        };
+        proposal.changes.iter().filter_map(describe).collect()
+    }
+
     pub fn policies(&self) -> impl Iterator<Item = &Protection> {
         self.policies.values()
     }

@@ -39,11 +39,12 @@ impl Planner<'_> {
         let mut changes = self.cancel_successors(departure, &members)?;
         changes.extend(departure.parties.iter().cloned().map(Change::RemoveAdmin));
 
+        let predecessor = self.predecessor_of_learner(departure)?;
         let mut members = members.into_iter();
         let new_party = arrival.with_replica.map(|party| Change::AddParty {
             party: Box::new(party),
             replica: arrival.replica.unwrap_or_else(|| self.unused_id()),
-            replaces: members.next(),
+            replaces: members.next().or(predecessor),
         });
         changes.extend(members.map(Change::Remove));
         changes.extend(new_party);
@@ -88,6 +89,23 @@ impl Planner<'_> {
         }
         let owned = self.overview.next.iter().filter(|next| departure.includes(&next.owner));
         owned.map(|next| Ok(self.replica(next.member.id)?)).collect()
+    }
+
+    /// If a leaving party's replica has never joined, the member whose place it was to take is still
+    /// there.
+    fn predecessor_of_learner(
+        &self,
+        departure: &Departure,
+    ) -> Result<Option<ReplicaRef>, GovernanceError> {
+        let is_orphan = |id: &ReplicaId| {
+            let member = self.overview.next.iter().find(|next| next.member.id == *id);
+            let party = member.and_then(|next| next.owner.party());
+            party.is_some_and(|party| !self.overview.admins.names.contains(party))
+        };
+        let own =
+            self.overview.learners.iter().filter(|learner| departure.includes(&learner.owner));
+        let id = own.filter_map(|learner| learner.replaces).find(is_orphan);
+        Ok(id.map(|id| self.replica(id)).transpose()?)
     }
 
     /// A party's own admissions end with it. But a learner that another party has admitted in the

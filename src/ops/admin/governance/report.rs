@@ -24,6 +24,12 @@ const SCREEN_COLUMNS: usize = 80;
 /// Maximum length of a line in that repetition, and in a list.
 const SHORT_LINE_BYTES: usize = 160;
 
+/// Maximum length of a quotation in a line that is longer than that.
+const SHORT_QUOTE_BYTES: usize = 48;
+
+/// Marks where something was left out.
+const CUT: &str = "...";
+
 /// A proposal, with what is known about it.
 #[derive(Debug)]
 pub struct ProposalReport {
@@ -72,6 +78,7 @@ impl ProposalReport {
         let changes_powers = consequences != current;
         let mut known = current.warnings;
         let mut warnings = warnings::of(&self.proposal, |client| after.owner_of(client).cloned());
+        warnings.extend(powers.describe_displaced_replicas(&self.proposal));
         for warning in &consequences.warnings {
             // Long prefixes are shortened, so one known warning must not stand for a second prefix.
             if let Some(index) = known.iter().position(|old| old == warning) {
@@ -180,15 +187,17 @@ impl ProposalReport {
         // The approver is asked below this text, and the proposer decides how long it is. So the
         // last screen has all changes and warnings, or else says that it does not.
         let mut last_screen = warnings + &votes;
+        let mut is_cut = false;
         if count_rows(&text[header_bytes..]) + count_rows(&last_screen) > SCREEN_ROWS {
             let mut summary = String::from("\nThe same changes in short:\n");
             summary
                 .extend(of_rights.iter().map(|change| format!("  {}\n", rights_in_short(change))));
             summary.extend(others().map(|change| format!("  {}\n", shortened(change))));
+            is_cut = summary.contains(CUT);
             last_screen.insert_str(0, &summary);
         }
         text += &last_screen;
-        if count_rows(&last_screen) > SCREEN_ROWS {
+        if is_cut || count_rows(&last_screen) > SCREEN_ROWS {
             text += &format!(
                 "WARNING: this does not fit on one screen: scroll up, and read all of it (changes: {}, warnings: {})\n",
                 changes.len(),
@@ -198,22 +207,20 @@ impl ProposalReport {
         text
     }
 
-    /// The command that approves exactly this proposal.
+    /// The command that approves this proposal. It has no `--digest`, because it gets passed on, and
+    /// would then sign without showing what it signs.
     pub fn approve_command(&self) -> String {
         let id = &self.proposal.id;
-        let digest = self.proposal.digest();
-        format!("quorate proposal approve {id} --digest {digest} --admin-key keys/admin.key")
+        format!("quorate proposal approve {id} --admin-key keys/admin.key")
     }
 
     /// What has become of the proposal, and what to do next.
     pub fn outcome(&self) -> String {
         let id = &self.proposal.id;
-        let digest = self.proposal.digest();
         match &self.status {
-            None => format!(
-                "Next: sign the file with 'quorate proposal approve FILE --digest {digest} \
-                 --admin-key keys/admin.key', or send its votes with 'quorate proposal submit FILE'."
-            ),
+            None => "Next: sign the file with 'quorate proposal approve FILE --admin-key keys/admin.key', \
+                     or send its votes with 'quorate proposal submit FILE'."
+                .to_owned(),
             Some(ProposalStatus::Open) => {
                 format!("Open. To approve it: {}", self.approve_command())
             }
@@ -321,20 +328,37 @@ fn count_rows(text: &str) -> usize {
     text.lines().map(|line| line.len().div_ceil(SCREEN_COLUMNS).max(1)).sum()
 }
 
-/// A change in a few lines, however long its rights are.
+/// A change with all its facts and rights, each on a line of its own. Only quotations are cut.
 fn shortened(change: &Change) -> String {
     let text = change.to_string();
     if matches!(change, Change::SetParameters { .. }) {
         return text;
     }
-    Vec::from_iter(text.split("; ").map(truncated)).join("\n    ")
+    Vec::from_iter(text.replace(", may ", "; may ").split("; ").map(with_short_quotes))
+        .join("\n    ")
+}
+
+/// Cuts the quotations in a long line, so that no text of the proposer's choice can displace what follows it. A
+/// description has no space within quotes.
+fn with_short_quotes(line: &str) -> String {
+    if line.len() <= SHORT_LINE_BYTES {
+        return line.to_owned();
+    }
+    let shorten = |word: &str| match word.split_at_checked(SHORT_QUOTE_BYTES) {
+        Some((start, rest)) if word.starts_with('"') && rest.len() > "\",".len() => {
+            format!("{start}{CUT}")
+        }
+        _ => word.to_owned(),
+    };
+    Vec::from_iter(line.split(' ').map(shorten)).join(" ")
 }
 
 /// A change of rights in one line, which begins with what gives the most power.
 fn rights_in_short(change: &RightsChange<'_>) -> String {
     let mut added = change.added();
+    let is_write = |right: &str| right.split(' ').any(|word| word == "write");
     // An attacker could put harmless rights first, but a right to more keys has a shorter prefix.
-    added.sort_by_key(|right| (!right.contains("write"), right.len()));
+    added.sort_by_key(|right| (!is_write(right), right.len()));
     let removed = change.removed().len();
     let counts = format!("remove {removed}, add {}", added.len());
     let line = format!("change the rights of client {}: {counts}", change.client);
@@ -342,9 +366,10 @@ fn rights_in_short(change: &RightsChange<'_>) -> String {
 }
 
 fn truncated(line: &str) -> String {
+    let line = with_short_quotes(line);
     match line.split_at_checked(SHORT_LINE_BYTES) {
-        Some((start, rest)) if !rest.is_empty() => format!("{start} ..."),
-        _ => line.to_owned(),
+        Some((start, rest)) if !rest.is_empty() => format!("{start} {CUT}"),
+        _ => line,
     }
 }
 
@@ -393,9 +418,11 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
 mod tests {
     use super::*;
     use quorate_config::AccessGrant;
-    use quorate_core::types::{Digest, Span};
-    use quorate_message::{Admins, Basis, Parameters, ProposalId};
-    use quorate_state::Rights;
+    use quorate_core::crypto::{PublicKey, SecretKey};
+    use quorate_core::types::{Digest, ReplicaId, Span};
+    use quorate_core::wire::Blob;
+    use quorate_message::{Admins, Basis, ClientRequest, Parameters, ProposalId, ReplicaRef};
+    use quorate_state::{Amendment, Owner, Reassignment, Rights};
 
     #[test]
     fn many_changes_do_not_scroll_a_warning_away_unnoticed() {
@@ -418,6 +445,63 @@ mod tests {
         let end = Vec::from_iter(text.lines().rev().take(6)).join("\n");
         assert!(end.contains("WARNING: client-0 gets all rights"), "{text}");
         assert!(end.contains("(changes: 16, warnings: 1)"), "{text}");
+    }
+
+    /// The proposer chooses the order of rights, and can put any number of harmless ones around another.
+    #[test]
+    fn last_screen_has_each_right_or_says_that_it_does_not() {
+        let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../config/examples/cluster.toml");
+        let file = ClusterFile::load(example.as_ref()).expect("a valid example");
+        let name = || Name::numbered("client", 1_u16);
+        let keys = [1, 2].map(|seed| SecretKey::from_seed(&[seed; 32]));
+        let request = ClientRequest::new(name(), Owner::Nobody, &file.id(), [&keys[0], &keys[1]]);
+        for padding in 0..30 {
+            let harmless =
+                |letter| (0..padding).map(move |number| format!("r:{letter}/report-{number}"));
+            let grants = harmless('a').chain(["r:secret/".to_owned()]).chain(harmless('z'));
+            let rights = AccessGrant::rights(&Vec::from_iter(
+                grants.map(|grant| grant.parse().expect("a right")),
+            ));
+            let none = Rights { keys: Default::default(), ..Rights::default() };
+            for change in [
+                ClientChange::Add { request: Box::new(request.clone()), rights: rights.clone() },
+                ClientChange::SetRights { name: name(), from: none, to: rights },
+            ] {
+                let proposal = ChangeProposal {
+                    id: ProposalId { proposer: Name::numbered("admin", 0_u16), serial: 1 },
+                    expires: Timestamp(0),
+                    admins: Admins::default(),
+                    basis: Basis { position: 0, chain: Digest::default() },
+                    changes: vec![Change::Client(change)].into(),
+                };
+                let text = ProposalReport::new(&SignedProposal::new(proposal), None).text(&file);
+                let screen = String::from_iter(text.lines().rev().take(SCREEN_ROWS));
+                assert!(screen.contains("secret/") || screen.contains("scroll up"), "{text}");
+            }
+        }
+    }
+
+    /// Each description consists of our own words, and of quotations that the proposer chooses.
+    #[test]
+    fn no_quotation_displaces_a_word_from_the_short_form() {
+        let longest = |letter: &str| -> Name { letter.repeat(32).parse().expect("a name") };
+        let replica =
+            |id| ReplicaRef { id: ReplicaId(id), name: longest("r"), identity: PublicKey([7; 32]) };
+        let text = || Blob::from("; \"x\" ".repeat(60).as_str());
+        let reassignment = Some(Reassignment { party: longest("b"), value: text() });
+        let amendment = Amendment { key: text(), holder: Owner::Party(longest("a")), reassignment };
+        for change in [
+            Change::Admit { replica: replica(4), address: text(), replaces: Some(replica(0)) },
+            Change::Move(replica(0), text()),
+            Change::SetPolicy { prefix: text(), from: Some(Policy::WriteOnce), to: None },
+            Change::AmendKeys(vec![amendment].into()),
+        ] {
+            let words = |text: String| {
+                let own = text.split_whitespace().filter(|word| !word.starts_with('"'));
+                Vec::from_iter(own.map(|word| word.trim_end_matches(';').to_owned()))
+            };
+            assert_eq!(words(shortened(&change)), words(change.to_string()));
+        }
     }
 
     /// Otherwise, a proposer could pass off any change of the parameters as routine.
