@@ -6,11 +6,11 @@ come from anyone. Because a genuine receipt may prove something else than its se
 choose one of these questions:
 
   state      What did this key hold at a recent time, and who agreed to it?
-             --key, --value or --absent; optionally --consent-of, --by-party, --max-age
+             --key, --max-age; optionally --value or --absent, --consent-of, --needed, --by-party
   change     Was this change made at some time, even if it was undone?
-             --key, --value or --absent; optionally --consent-of, --by-party, --revision
+             --key, --value or --absent; optionally --consent-of, --needed, --by-party, --revision
   history    What is the history of this key?
-             --key; optionally --max-age
+             --key, --max-age
   refusal    Was an operation refused?
              optionally --by-party
   operation  Is the receipt genuine, and what was carried out?
@@ -977,13 +977,18 @@ def read_name(r):
 
 def answer(proven, effects, question):
     require(effects.outcome != UNKNOWN, "the receipt does not show whether the operation was carried out or refused")
-    change = RULES[question.kind](proven, effects, question)
-    if question.max_age is not None:
-        age = time.time_ns() // 1000 - proven.claim.time
-        made = f"the receipt was made at {show_second(proven.claim.time)}, which is"
-        require(age <= question.max_age, f"{made} too long ago: ask for a new one")
-        require(-age <= question.max_age, f"{made} in the future: check this computer's clock")
-    return change
+    return RULES[question.kind](proven, effects, question)
+
+
+def require_recent(proven, question):
+    replaced = "the receipt is from a cluster that a restored one has replaced: ask for one of the restored cluster"
+    require(not proven.is_cluster_replaced, replaced)
+    # Whoever has collected the old keys of a quorum can sign any time with them.
+    require(proven.epoch_end is None, "the receipt is signed with keys that the replicas have replaced since: ask for a new one")
+    age = time.time_ns() // 1000 - proven.claim.time
+    made = f"the receipt was made at {show_second(proven.claim.time)}, which is"
+    require(age <= question.max_age, f"{made} too long ago: ask for a new one")
+    require(-age <= question.max_age, f"{made} in the future: check this computer's clock")
 
 
 def require_kind(is_right_kind, effects, needed):
@@ -1014,18 +1019,26 @@ def answer_state(proven, effects, question):
         require_kind(history, effects, "a receipt of 'quorate history KEY'")
     needed = "a receipt of 'quorate history KEY', or of 'quorate get KEY' without further options"
     require_kind(history or effects.read, effects, needed)
+    require_recent(proven, question)
+    expects_nothing = question.value is None and not question.absent
     if effects.read:
         require_key(effects.read.key, question)
-        require(effects.read.value == question.value, other_state)
+        require(expects_nothing or effects.read.value == question.value, other_state)
         return None
 
     require_key(history.key, question)
-    require((history.present is None) == question.absent, other_state)
+    exists = history.present is not None
+    require(expects_nothing or exists != question.absent, other_state)
     last = find_last_change(history)
     if last is None:
-        require(question.absent and not names_parties, "the history does not show how the key got into this state")
+        require(not exists, "the history does not show how the key got into this state")
+        deletion_hidden = (
+            "the key did NOT exist when the receipt was made, but its history does not show who deleted it, "
+            "or whether it ever existed: to prove only that it is absent, name no parties"
+        )
+        require(not names_parties, deletion_hidden)
         return None
-    require(has_value(last, question.value), other_state)
+    require(exists == (last.value is not None) and (expects_nothing or has_value(last, question.value)), other_state)
     require_parties(last, question)
     return last
 
@@ -1104,13 +1117,15 @@ def has_executed(claim, request):
 
 
 def require_parties(change, question):
-    for party in question.consent or []:
+    named = question.consent or []
+    if len(set(named) & set(change.parties)) < (question.needed or len(named)):
         unknown = (
             "the consent to the change is UNKNOWN, because it is from before the switch to protocol version 4, "
             "or had fewer than two consents and is compacted: ask for a ledger, or let the parties consent to it again"
         )
         require(change.cause != "unknown", unknown)
-        require(party in change.parties, f"the change was made WITHOUT the consent of {party}: it was made {tell_how(change)}")
+        required = (f"{question.needed} of " if question.needed else "") + tell_parties(named).removeprefix("only ")
+        raise NotProvenError(f"the change was made WITHOUT the consent of {required}: it was made {tell_how(change)}")
     require_party(change.author and change.author.party, question.party)
 
 
@@ -1122,6 +1137,7 @@ def require_party(found, expected):
 
 def answer_history(proven, effects, question):
     require_kind(effects.history, effects, "a receipt of 'quorate history KEY'")
+    require_recent(proven, question)
     require_key(effects.history.key, question)
     # The sender has chosen the page, and could leave out the changes that it dislikes.
     is_only_page = effects.history.is_latest_page and effects.history.next is None
@@ -1160,9 +1176,9 @@ def tell_answer(proven, effects, question, change):
     sender = tell_author(find_sender(proven.claim))
     match question.kind:
         case "state":
-            sentence = tell_state(question, change, at)
+            sentence = tell_state(question, effects, change, at)
         case "change":
-            sentence = tell_change(question, change, effects.history, at)
+            sentence = tell_change(question, change, effects.history, at, proven.epoch_end)
         case "history":
             sentence = tell_history(effects.history, at)
         case "refusal":
@@ -1175,15 +1191,27 @@ def tell_answer(proven, effects, question, change):
     return sentence[0].upper() + sentence[1:]
 
 
-def tell_state(question, change, at):
-    if question.absent:
+def tell_state(question, effects, change, at):
+    value = tell_value(question, effects, change)
+    if value is None:
         how = f", having been deleted {tell_how(change)}" if change else ""
         return f"the key {quote(question.key)} did not exist at {at}{how}."
     how = f", written {tell_how(change)}" if change else ""
-    return f"the key {quote(question.key)} held {quote(question.value)} at {at}{how}."
+    return f"the key {quote(question.key)} held {value} at {at}{how}."
 
 
-def tell_change(question, change, history, at):
+def tell_value(question, effects, change):
+    """None if the key did not exist."""
+    if effects.read:
+        return None if effects.read.value is None else quote(effects.read.value)
+    if change is None or change.value is None:
+        return None
+    # A history has only the digest of a large value.
+    known = change.value.bytes if question.value is None else question.value
+    return f"{change.value.size} bytes with the SHA-256 {change.value.digest.hex()}" if known is None else quote(known)
+
+
+def tell_change(question, change, history, at, epoch_end):
     what = "deleted" if question.absent else f"set to {quote(question.value)}"
     when = "an unknown time" if change.time is None else show_second(change.time)
     if history is None:
@@ -1200,6 +1228,9 @@ def tell_change(question, change, history, at):
         fate = f"and still had it at {at}"
     else:
         fate = f"but had been CHANGED again by {at}"
+    # The keys of an ended epoch can sign any time, so they must not speak of the present.
+    if epoch_end is not None and fate.startswith("and "):
+        fate = "but may have changed since"
     return f"the key {quote(question.key)} was {what} at {when} {tell_how(change)}, {fate}."
 
 
@@ -1272,11 +1303,6 @@ def list_unproven(proven, effects, question, change):
             "last changes may be lost. Ask the parties whether each has rebuilt that state itself, or check the old cluster's ledger."
         )
     match question.kind:
-        case "state" | "history" if question.max_age is None:
-            yield "current_state", (
-                "You set no maximum age, so a receipt from before a later change passes, too. "
-                "To learn about the present, set one and ask for a new receipt."
-            )
         case "state" | "history":
             yield "current_state", "The key may have changed since the time above."
         case "change":
@@ -1292,7 +1318,7 @@ def list_unproven(proven, effects, question, change):
     is_executed = effects.request and effects.request.status == "executed"
     if is_executed or (history and any(line.parties for line in history.changes)):
         yield "signatures_of_the_parties", (
-            "The replicas that are named below attest the consent. Only a ledger has the consenting parties' own signatures, "
+            "The replicas attest the consent. Only a ledger has the consenting parties' own signatures, "
             "so ask for one if you suspect that a quorum of the replicas has conspired."
         )
     if history and history.has_gap and change is None:
@@ -1302,8 +1328,8 @@ def list_unproven(proven, effects, question, change):
         )
     if proven.is_cluster_replaced:
         yield "successor", (
-            "A restored cluster has replaced this one, and has kept this operation. "
-            "For anything later, ask for a receipt of the restored cluster."
+            "A restored cluster has replaced this one, and has kept each operation that you were shown. "
+            "For anything later, ask the restored cluster."
         )
     if proven.epoch_end is None:
         yield "later_epochs", (
@@ -1438,9 +1464,9 @@ MAX_FILE_BYTES = 64 << 20
 
 # For each question, the options that it needs, and the others that it can check.
 OPTIONS = {
-    "state": (["key"], ["value", "absent", "consent", "party", "max_age"]),
-    "change": (["key"], ["value", "absent", "consent", "party", "revision"]),
-    "history": (["key"], ["max_age"]),
+    "state": (["key", "max_age"], ["value", "absent", "consent", "needed", "party"]),
+    "change": (["key"], ["value", "absent", "consent", "needed", "party", "revision"]),
+    "history": (["key", "max_age"], []),
     "refusal": ([], ["party"]),
     "operation": ([], []),
 }
@@ -1474,9 +1500,9 @@ def parse_hex(text):
     return bytes.fromhex(text)
 
 
-def parse_revision(text):
+def parse_number(text):
     if not re.fullmatch(r"\+?[0-9]{1,20}", text) or int(text) >= 2**64:
-        raise argparse.ArgumentTypeError("expected the number of a revision")
+        raise argparse.ArgumentTypeError("expected a whole number")
     return int(text)
 
 
@@ -1494,7 +1520,7 @@ def parse_party(text):
 
 
 def parse_parties(text):
-    return [parse_party(party) for party in text.split(",")]
+    return sorted({parse_party(party) for party in text.split(",")})
 
 
 def require_unambiguous(parser, arguments):
@@ -1538,9 +1564,10 @@ def parse_arguments(arguments):
     value.add_argument("--value-file", dest="value", metavar="FILE", type=load)
     value.add_argument("--absent", action="store_true")
     parser.add_argument("--consent-of", dest="consent", metavar="PARTIES", type=parse_parties)
+    parser.add_argument("--needed", metavar="N", type=parse_number)
     parser.add_argument("--by-party", dest="party", type=parse_party)
     parser.add_argument("--max-age", metavar="DURATION", type=parse_duration)
-    parser.add_argument("--revision", type=parse_revision)
+    parser.add_argument("--revision", type=parse_number)
 
     require_unambiguous(parser, arguments)
     options, unexpected = parser.parse_known_args(arguments)
@@ -1556,11 +1583,13 @@ def require_one_question(parser, options):
     given = {name for name in names if getattr(options, name) is not None and getattr(options, name) is not False}
     needed, others = OPTIONS[options.kind]
     for name in sorted(set(needed) - given):
-        parser.error(f"the question '{options.kind}' needs --{name}")
+        parser.error(f"the question '{options.kind}' needs --{name.replace('_', '-')}")
     for name in sorted(given - set(needed + others)):
         parser.error(f"the question '{options.kind}' cannot check a {name.replace('_', ' ')}")
-    if "value" in others and not given & {"value", "absent"}:
-        parser.error(f"the question '{options.kind}' needs either --value or --absent")
+    if options.kind == "change" and not given & {"value", "absent"}:
+        parser.error("the question 'change' needs either --value or --absent")
+    if options.needed is not None and not 1 <= options.needed <= len(options.consent or []):
+        parser.error("--needed must be between 1 and the number of parties in --consent-of")
 
 
 def main(arguments):

@@ -4,7 +4,8 @@
 Usage: target/python/bin/python tests/external/questions.py [BINARY]    after tests/external/python/install.sh
 
 The front ends are the command, scripts/verify-receipt.py, the gateway, the console and the Python client. cora plays
-the hostile party. It holds only genuine receipts, and in the end it also forges the first state of a restored cluster.
+the hostile party. It begins with genuine receipts and ledgers, and then also uses retired keys, forges the first state
+of a restored cluster, and disguises a proposal.
 """
 
 import base64
@@ -28,6 +29,7 @@ from tutorial import reserve_port
 
 PARTIES = ["acme", "bolt", "cora", "dune"]
 BYTES = ["key", "value"]
+RECENT = {"max_age": 86400}
 
 
 # The front ends. Each returns the verdict's sentence, or else the reason why the receipt proves nothing.
@@ -173,6 +175,10 @@ def collect_receipts(cluster):
     }
 
 
+def two_of(*parties):
+    return {"consent": list(parties), "needed": 2}
+
+
 def list_questions(names):
     """Pairs each question with all receipts that prove it."""
     mallory = {"key": "signers/mallory", "value": "yes"}
@@ -181,14 +187,19 @@ def list_questions(names):
     iban = {"key": "names/bolt-iban", "value": "CORA"}
     both = {"consent": ["acme", "bolt"]}
     grants = ["approval", "repeated approval", "history before the revocation", "history", "old page of the history"]
+    after_revocation = ["get", "history", "old page of the history", "latest line of the history"]
     by_kind = {
         "state": [
             (mallory, ["get before the revocation", "history before the revocation"]),
             (mallory | both, ["history before the revocation"]),
-            (mallory | both | {"max_age": 86400}, ["history before the revocation"]),
+            (mallory | two_of("acme", "bolt", "cora"), ["history before the revocation"]),
+            (mallory | two_of("acme", "cora", "dune"), []),
+            ({"key": "signers/mallory"}, ["get before the revocation", "history before the revocation", *after_revocation]),
+            ({"key": "signers/eve"} | two_of("acme", "bolt", "cora"), ["history of eve"]),
+            ({"key": "names/bolt-iban"} | two_of("acme", "bolt", "cora"), []),
             (mallory | both | {"max_age": 0.001}, []),
             (mallory | {"consent": ["acme", "cora"]}, []),
-            (no_mallory, ["get", "history", "old page of the history", "latest line of the history"]),
+            (no_mallory, after_revocation),
             (no_mallory | both, ["history", "latest line of the history"]),
             (no_eve, ["history of eve before her creation"]),
             (iban | {"party": "cora"}, ["history of the put"]),
@@ -196,6 +207,7 @@ def list_questions(names):
         ],
         "change": [
             (mallory | both, grants),
+            (mallory | two_of("bolt", "cora", "acme"), grants),
             (mallory | {"party": "bolt"}, grants),
             (mallory | {"party": "cora"}, []),
             (no_mallory | both, ["revocation", "history", "latest line of the history"]),
@@ -216,7 +228,8 @@ def list_questions(names):
         ],
         "operation": [({}, [name for name in names if name != "refused put"])],
     }
-    return [({"question": kind, **options}, proofs) for kind, rows in by_kind.items() for options, proofs in rows]
+    ages = {"state": RECENT, "history": RECENT}
+    return [({"question": kind} | ages.get(kind, {}) | options, proofs) for kind, rows in by_kind.items() for options, proofs in rows]
 
 
 def check_table(cluster):
@@ -231,12 +244,85 @@ def check_table(cluster):
             answers = ask_all(seen, receipt, question, front_ends)
             assert answers[0].is_proven == (name in proofs), f"{name}: {question}: {answers[0].text}"
 
-    may_sign = {"question": "state", "key": "signers/mallory", "value": "yes", "consent": ["acme", "bolt"]}
+    may_sign = {"question": "state", "key": "signers/mallory", "value": "yes", "consent": ["acme", "bolt"], **RECENT}
     for answer in ask_all(seen, made["repeated approval"], may_sign):
         assert "needs a receipt of 'quorate history KEY'" in answer.text, answer
-    iban = {"question": "state", "key": "names/bolt-iban", "value": "CORA"}
+    iban = {"question": "state", "key": "names/bolt-iban", **RECENT}
+    assert 'held "CORA"' in ask_all(seen, made["history of the put"], iban)[0].text
     assert 'by the party cora (client "bolt-payments") ALONE' in ask_all(seen, made["history of the put"], iban)[0].text
     print(f"all front ends are right about {len(made)} receipts and {len(questions)} questions")
+    return seen, made
+
+
+# Lists.
+
+
+def ask_ledger(code, options, ledger="audited", config="config/client-0.toml"):
+    line = f"ledger verify {ledger} --config {config} --max-age 1d {options}"
+    run = subprocess.run([BINARY, *line.split()], capture_output=True, text=True)
+    assert run.returncode == code, run
+    return run.stdout + run.stderr
+
+
+TWO_BANKS = "--consent-of acme,bolt,cora --needed 2"
+
+
+def check_lists(cluster):
+    def follow():
+        cluster.run("ledger follow audited --once", config_of("cora"))
+        return json.loads(ask_ledger(VALID, "-o json"))["proven"]["time"]
+
+    assert follow() < follow(), "an idle cluster must give a ledger the present time"
+    verdict = ask_ledger(VALID, f"--prefix signers/ {TWO_BANKS}")
+    assert verdict.splitlines()[1:3] == ['  "signers/eve"  "yes"', ""] and len(verdict.splitlines()) < 24, verdict
+    assert "had no key" in ask_ledger(VALID, f"--prefix signers/m {TWO_BANKS}")
+    assert "check the prefix" in ask_ledger(1, f"--prefix singers/ {TWO_BANKS}")
+    assert ask_ledger(NOT_PROVEN, "--prefix signers/ --consent-of acme,cora").count('  "signers/') == 3
+    # Each change is named, although the key is gone.
+    assert ask_ledger(NOT_PROVEN, f"--prefix names/ {TWO_BANKS}").count('(alone)         "names/bolt-iban"') == 3
+    assert "ends at batch" in ask_ledger(NOT_PROVEN, f"--prefix signers/ {TWO_BANKS} --require-from 99999")
+    assert "--prefix" in ask_ledger(receipts.USAGE, TWO_BANKS)
+    require_refusal("ledger verify audited --config config/client-0.toml --prefix signers/ --max-age 1ms", "ask for a new one")
+
+    reader, writer = os.pipe()
+    os.close(reader)
+    line = "ledger show audited --config config/client-0.toml --require-from 99999"
+    run = subprocess.run([BINARY, *line.split()], stdout=writer, stderr=subprocess.PIPE)
+    os.close(writer)
+    assert run.returncode == NOT_PROVEN, f"without a reader: {run}"
+    print("a ledger proves a whole list, and names each change without consent")
+
+
+# Retired keys.
+
+
+def check_retired_keys(cluster, seen, old_receipt):
+    """A quorum's keys of epoch 0 sign mallory's old state again, with the present time."""
+    Path("outdated.toml").write_text(cluster.first_file)
+    cluster.run(f"member renew-keys {APPROVED}", config_of("acme"))
+    wait_until("the epoch has ended", lambda: cluster.run("member list")["epoch"] > 0)
+    Path("current.toml").write_text(cluster.current_file())
+    current = SimpleNamespace(**vars(seen) | {"file": "current.toml"})
+    outdated = SimpleNamespace(file="outdated.toml", id=cluster.id)
+
+    file = receipts.decode(old_receipt)
+    file.claim.time = time.time_ns() // 1000
+    forged = receipts.certify(file, cluster.kept_keys, file.cluster)
+    for question in [{"question": "state", **two_of("acme", "bolt")}, {"question": "history"}]:
+        question |= {"key": "signers/mallory", **RECENT}
+        assert ask_all(outdated, forged, question, BOTH_VERIFIERS)[0].is_proven, "the control: it is a good forgery"
+        for answer in ask_all(current, forged, question):
+            assert not answer.is_proven and "replaced since" in answer.text, answer
+    granted = {"question": "change", "key": "signers/mallory", "value": "yes"}
+    assert ask_all(current, forged, granted)[0].text.endswith("but may have changed since.")
+    assert "replaced since" in ask_ledger(NOT_PROVEN, "--prefix signers/ --cluster current.toml")
+
+    # An honest sender can always comply.
+    eve = {"question": "state", "key": "signers/eve", **RECENT}
+    assert ask_all(current, cluster.receipt("history signers/eve"), eve)[0].is_proven
+    cluster.run("ledger follow audited --once")
+    ask_ledger(VALID, f"--prefix signers/ {TWO_BANKS} --cluster current.toml")
+    print("retired keys prove nothing about the present in any front end")
 
 
 # A restored cluster whose first state cora has forged.
@@ -341,9 +427,9 @@ def check_forged_restore(old):
 
     mallory = {"key": "signers/mallory", "value": "yes", "consent": ["acme", "bolt"]}
     for question in [
-        {"question": "state", **mallory},
+        {"question": "state", **mallory, **RECENT},
         {"question": "change", **mallory},
-        {"question": "history", "key": "signers/mallory"},
+        {"question": "history", "key": "signers/mallory", **RECENT},
         {"question": "operation"},
     ]:
         verdict = ask_all(new, receipt, question)[0].text
@@ -355,6 +441,9 @@ def check_forged_restore(old):
     assert post(f"http://{gateway}/quorate/v1/history", request)[1]["is_cluster_restored"]
     quorate(f"ledger follow ledger --once {old.client_options(config)}")
     assert quorate(f"ledger verify ledger --config {config}").startswith("According to a restored cluster")
+    listed = ask_ledger(VALID, f"--prefix signers/ {TWO_BANKS}", "ledger", config)
+    assert listed.startswith("According to a restored cluster") and "SINCE THE RESTORE" in listed and '"signers/eve"' in listed, listed
+    assert '"signers/eve"' in ask_ledger(NOT_PROVEN, "--prefix signers/ --consent-of cora", "ledger", config)
 
     # The cluster id covers the origin, so cora cannot hide the restore by removing it from the file.
     stripped = remove_origin(Path(new.file).read_text())
@@ -362,12 +451,52 @@ def check_forged_restore(old):
     print("all front ends name the restore of a forged state")
 
 
+# What an approver sees.
+
+
+def check_approvals(cluster):
+    """cora proposes that echo replaces dune, but lets it take the place of acme's replica."""
+
+    def new_party(name, host):
+        made = quorate(f"party new {name} --address {host}:{reserve_port(cluster.resources)} --dir {name}")
+        return f"{name}.party --fingerprint " + re.search(r"Fingerprint: (\w+)", made)[1]
+
+    def as_party(party, line):
+        return quorate(f"{line} {cluster.client_options(config_of(party))}")
+
+    def reference(member):
+        return (encode(member["id"], 2) + counted(member["name"].encode()) + bytes.fromhex(member["tls_key"])).hex()
+
+    echo = new_party("echo", ".".join(["a-long-name"] * 15))
+    as_party("cora", f"party replace dune {echo} --save change --proposer cora")
+    acme, _, _, dune = cluster.run("member list")["members"]
+    Path("change").write_text(Path("change").read_text().replace(reference(dune), reference(acme)))
+    digest = cluster.run("proposal show change")["digest"]
+    as_party("cora", f"proposal approve change --digest {digest} {signed_by('cora')}")
+    assert "--digest" not in as_party("cora", "proposal submit change"), "that command would sign without showing anything"
+
+    lines = as_party("acme", "proposal show cora/1").splitlines()
+    rows = [line[start : start + 80] for line in lines for start in range(0, max(len(line), 1), 80)]
+    screen = "".join(rows[-23:])
+    assert "in the place of replica 0 (acme)" in screen and "acme stays a party, but LOSES its replica 0" in screen, lines
+
+    # echo's replica never starts, so fern's must take the place that was meant for it.
+    as_party("acme", f"party replace dune {echo} {APPROVED}")
+    replaced = as_party("acme", f"party replace echo {new_party('fern', '127.0.0.1')} {APPROVED}")
+    assert "in the place of replica 3 (dune)" in replaced and "was executed" in replaced, replaced
+    print("an approver sees whose replica is replaced")
+
+
 def main():
     os.environ.pop("QUORATE_CONFIG", None)
     with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory), contextlib.ExitStack() as resources:
         cluster = receipts.Cluster(resources)
-        check_table(cluster)
+        seen, made = check_table(cluster)
+        check_lists(cluster)
+        check_retired_keys(cluster, seen, made["history before the revocation"])
         check_forged_restore(cluster)
+    with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory), contextlib.ExitStack() as resources:
+        check_approvals(receipts.Cluster(resources))
 
 
 if __name__ == "__main__":

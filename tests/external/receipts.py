@@ -39,6 +39,7 @@ BINARY = Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "target/debug/quorate
 FACTS = ["verdict", "not_proven", "client", "client_name", "party", "seq", "cluster", "is_cluster_restored"]
 ANY = "--question operation"
 REFUSAL = "--question refusal"
+ANY_AGE = "--max-age 36500d"
 FLIPS = 150
 VOTE_BYTES = 66
 # Only a broken cluster takes this long.
@@ -236,7 +237,7 @@ def deleted(key):
 
 def held(key, value):
     """The value None stands for a key that did not exist."""
-    return f"--question state --key {key} {'--absent' if value is None else '--value ' + shlex.quote(value)}"
+    return f"--question state {ANY_AGE} --key {key} {'--absent' if value is None else '--value ' + shlex.quote(value)}"
 
 
 def check(cluster, case, receipt, proves=(), does_not_prove=(), is_refusal=False):
@@ -297,7 +298,8 @@ def check_reads(cluster):
     trusted = f"--cluster-id {cluster.id}"
     facts = judge("time of a read", VALID, get(), cluster.first_file, f"{trusted} {latest}")
     assert f"at {facts['time'][:19]}Z" in facts["verdict"], facts
-    for options in ["--question state", f"{latest} --revision 2", f"{latest} --max-age 5", f"{latest} --absent"]:
+    unclear = ["--question state", "--question state --key price", "--question state --key price --max-age 5"]
+    for options in unclear + [f"{latest} --revision 2", f"{latest} --absent", f"{latest} --needed 1"]:
         judge("unclear read", USAGE, put, cluster.first_file, f"{trusted} {options}")
 
     missing = cluster.receipt("get cost")
@@ -337,6 +339,8 @@ def check_options(cluster):
         (USAGE, "--key n --value=-5 --consent-of ''"),
         (USAGE, "--key n --value=-5 --consent-of=--"),
         (USAGE, "--key n --value=-5 --consent-of bolt --consent-of bolt"),
+        (USAGE, "--key n --value=-5 --consent-of bolt --needed 0"),
+        (USAGE, "--key n --value=-5 --consent-of bolt,bolt --needed 2"),
         (USAGE, "-h"),
         (USAGE, "--help"),
     ]:
@@ -422,7 +426,7 @@ def check_histories(cluster):
     fee = written("deal/fee", "100")
     gone = held("deal/fee", None)
     both = "--consent-of acme,bolt"
-    history = "--question history --key deal/fee"
+    history = f"--question history --key deal/fee {ANY_AGE}"
     whole = cluster.receipt("history deal/fee", OF_BOLT)
     right = [gone, f"{gone} {both}", f"{gone} --by-party bolt", fee, f"{fee} {both}", history]
     facts = check(cluster, "history", whole, right, [held("deal/fee", "100"), f"{gone} --by-party acme", held("deal/other", None)])
@@ -812,6 +816,16 @@ def check_restore(cluster):
     judge("undone", NOT_PROVEN, undone, old_file, informed)
     assert {"successor", "time_of_signing"} <= set(judge("kept", VALID, kept, old_file, informed)["not_proven"])
 
+    # A ledger is treated alike.
+    for code, line, words in [
+        (VALID, "show before-restore --key a", "has replaced this one"),
+        (NOT_PROVEN, "show before-restore --key price", "UNDONE"),
+        (NOT_PROVEN, "verify before-restore", "UNDONE"),
+        (NOT_PROVEN, f"verify before-restore --prefix price {ANY_AGE}", "has replaced"),
+    ]:
+        run = subprocess.run([BINARY, "ledger", *f"{line} --cluster judged.toml {informed}".split()], capture_output=True, text=True)
+        assert run.returncode == code and words in run.stdout + run.stderr, run
+
     new_file = Path("new/config/cluster.toml").read_text()
     for case, text in [("not restored", old_file), ("other origin", new_file.replace(cluster.id, "0" * 64))]:
         Path("unrelated.toml").write_text(text)
@@ -934,7 +948,7 @@ def check_receipts_of_calls():
     for name in ["receipt-of-call", "receipt-of-refused-call"]:
         receipt = (directory / name).read_bytes()
         trusted = f"--cluster-id {decode(receipt).cluster.hex()}"
-        for question in [ANY, REFUSAL, held("a", "1"), written("a", "1"), "--question history --key a"]:
+        for question in [ANY, REFUSAL, held("a", "1"), written("a", "1"), f"--question history --key a {ANY_AGE}"]:
             judge(name, UNUSABLE, receipt, cluster_text, f"{trusted} {question}", error=NEEDS_RELEASE_0_7)
 
         for case, change in {

@@ -2,17 +2,17 @@
 
 use crate::globals::Globals;
 use crate::{Exit, Failure, files};
-use clap::Args;
+use clap::{ArgAction, Args};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quorate_admin::audit::{AuditError, Totals};
+use quorate_admin::audit::{AuditError, ListAudit, Totals};
 use quorate_client::internal::ClientConfig;
 use quorate_config::{ClusterFile, ConfigError};
 use quorate_core::crypto::{ClusterId, Ed25519};
+use quorate_core::name::Name;
 use quorate_core::panic_guard::catch_panic;
 use quorate_ledger::{FileError, LedgerAudit};
 use quorate_message::VerifiedGenesis;
-use quorate_receipt::{Report, VerifyError};
-use quorate_state::RawService;
+use quorate_receipt::VerifyError;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,6 +48,49 @@ impl OfflineArgs {
         }
         file.verified().map_err(Failure::local)
     }
+}
+
+#[derive(Args)]
+pub struct RestoredArgs {
+    /// If the cluster has since been restored from a backup: the new cluster's cluster.toml, so
+    /// that what the restore has undone is refused. Get this file from the parties, never from the
+    /// sender of what you check [default: from the configuration]
+    #[arg(long, value_name = "FILE")]
+    restored: Option<PathBuf>,
+}
+
+impl RestoredArgs {
+    /// The file of the cluster that was restored from `old`. Anyone can write a file that claims a
+    /// restore, so only the user's own files count, and never `--cluster`.
+    pub fn successor(&self, globals: &Globals, old: ClusterId) -> Result<Option<PathBuf>, Failure> {
+        if self.restored.is_some() || globals.config_path().is_err() {
+            return Ok(self.restored.clone());
+        }
+        let config = globals.config()?;
+        let Some(origin) = &config.cluster.origin else { return Ok(None) };
+        if origin.cluster == old {
+            return Ok(Some(config.cluster_path));
+        }
+        if config.cluster.id() != old {
+            note!(
+                "WARNING: your cluster was restored, but not directly from cluster {}. If it descends \
+                 from that one, the operation may have been undone: pass the file of the direct \
+                 successor as --restored",
+                old.0.short()
+            );
+        }
+        Ok(None)
+    }
+}
+
+#[derive(Args)]
+pub struct ConsentArgs {
+    /// Require that these parties consented to the change
+    #[arg(long, value_name = "PARTIES", value_delimiter = ',', action = ArgAction::Set)]
+    pub consent_of: Option<Vec<Name>>,
+    /// Accept the consent of any N of those parties, as a consent policy does [default: all]
+    #[arg(long, value_name = "N")]
+    pub needed: Option<usize>,
 }
 
 /// Loads a cluster file that may come from anyone, and requires that it has this id.
@@ -88,22 +131,30 @@ pub fn configuration(globals: &Globals, missing: &str) -> Result<ClientConfig, F
     globals.config()
 }
 
-/// Verifies all records, with a progress bar, and reports what they prove.
-pub fn verify_all(audit: &mut LedgerAudit, service: &dyn RawService) -> Result<Report, AuditError> {
+/// Verifies all records, with a progress bar.
+pub fn verify_all(
+    audit: &mut LedgerAudit,
+    mut list: Option<&mut ListAudit>,
+) -> Result<Totals, AuditError> {
     let bar = progress_bar(audit.total_bytes());
     let mut totals = Totals::default();
     while let Some(event) = audit.next_event()? {
         totals.count(&event);
+        if let Some(list) = &mut list {
+            list.add(&event, audit)?;
+        }
         bar.set_position(audit.bytes_read());
     }
-    totals.report(audit, service)
+    Ok(totals)
 }
 
 impl From<AuditError> for Failure {
     fn from(error: AuditError) -> Failure {
         match error {
             AuditError::File(error) => error.into(),
-            AuditError::UnknownClient(_) | AuditError::NoOverlap => Failure::refused(error),
+            AuditError::UnknownClient(_) | AuditError::UnknownPrefix(_) | AuditError::NoOverlap => {
+                Failure::refused(error)
+            }
             _ => Failure::not_verified(error),
         }
     }

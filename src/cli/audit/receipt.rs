@@ -1,14 +1,13 @@
 //! `quorate receipt`: verifies receipts offline.
 
-use super::offline::{OfflineArgs, unverified};
+use super::offline::{ConsentArgs, OfflineArgs, RestoredArgs, unverified};
 use crate::globals::Globals;
 use crate::kv::args::{Hex, parse_hex, text_or_hex};
 use crate::{Failure, files};
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use clap::{ArgAction, Args, Subcommand};
+use clap::{Args, Subcommand};
 use quorate_client::Name;
 use quorate_client::verify::{Question, ReceiptVerifier};
-use quorate_core::crypto::ClusterId;
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
 use quorate_receipt::{QuestionKind, QuestionOptions};
@@ -22,7 +21,7 @@ the --expect options were replaced, because the receipt decided what they meant
 
 Say what you want to know with --question, for example:
 
-  --question state   --key K --value V [--consent-of A,B] [--max-age 1h]   what the key holds
+  --question state   --key K --value V [--consent-of A,B] --max-age 90s    what the key holds
   --question change  --key K --value V [--consent-of A,B] [--revision N]   what it was once set to
 
 --expect-read is now --question state, --expect-absent is --absent, and --expect-refusal is
@@ -36,7 +35,7 @@ Say what you want to know with --question, for example:
 #[derive(Subcommand)]
 #[command(after_help = "Examples:
   quorate receipt verify fee.receipt --cluster cluster.toml --cluster-id $ID \\
-      --question state --key contracts/fee --value 120 --max-age 1h")]
+      --question state --key contracts/fee --max-age 90s")]
 pub enum Command {
     /// Check that a receipt answers your question
     ///
@@ -60,7 +59,7 @@ impl Command {
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate receipt verify fee.receipt --cluster cluster.toml --cluster-id $ID \\
-      --question state --key contracts/fee --value 120 --consent-of acme,bolt --max-age 1h
+      --question state --key contracts/fee --consent-of acme,bolt,cora --needed 2 --max-age 90s
   quorate receipt verify invoice-7.receipt --config client.toml \\
       --question change --key invoice/7 --value paid --by-party acme
 
@@ -70,11 +69,11 @@ pub struct Verify {
     file: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
-    /// If the cluster has since been restored from a backup: the new cluster's cluster.toml, so
-    /// that receipts for operations that the restore has undone are refused. Get this file from the
-    /// parties, never from the receipt's sender [default: from the configuration]
-    #[arg(long, value_name = "FILE")]
-    restored: Option<PathBuf>,
+    #[command(flatten)]
+    restored: RestoredArgs,
+    /// Also print all that the receipt contains
+    #[arg(long)]
+    details: bool,
     #[command(flatten, next_help_heading = "The question")]
     question: QuestionArgs,
 }
@@ -90,7 +89,7 @@ struct QuestionArgs {
     /// The key in hexadecimal, for binary keys
     #[arg(long, value_name = "HEX", value_parser = parse_hex, conflicts_with = "key")]
     key_hex: Option<Hex>,
-    /// Require exactly this value (state, change)
+    /// Require exactly this value (change; optional for state)
     #[arg(long)]
     value: Option<OsString>,
     /// Read the value from this file, for binary or large values
@@ -99,13 +98,12 @@ struct QuestionArgs {
     /// Require that the key did not exist (state), or that it was deleted (change)
     #[arg(long)]
     absent: bool,
-    /// Require that at least these parties consented (state, change)
-    #[arg(long, value_name = "PARTIES", value_delimiter = ',', action = ArgAction::Set)]
-    consent_of: Option<Vec<Name>>,
+    #[command(flatten)]
+    consent: ConsentArgs,
     /// Require that this party made the change, or sent the refused operation
     #[arg(long, value_name = "PARTY")]
     by_party: Option<Name>,
-    /// Require that the receipt is at most this old, e.g. 10m (state, history)
+    /// Require that the receipt is at most this old, e.g. 90s (needed for state and history)
     #[arg(long, value_name = "DURATION")]
     max_age: Option<Span>,
     /// Require that the change has this revision (change)
@@ -129,7 +127,8 @@ impl QuestionArgs {
             key: text_or_hex(&self.key, &self.key_hex).map(Blob::from),
             value: value.map(Blob::from),
             is_absent: self.absent,
-            consent: self.consent_of.clone(),
+            consent: self.consent.consent_of.clone(),
+            needed: self.consent.needed,
             party: self.by_party.clone(),
             revision: self.revision,
             max_age: self.max_age.map(Into::into),
@@ -150,7 +149,7 @@ impl Verify {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let question = self.question.to_question()?;
         let genesis = self.offline.genesis(globals)?;
-        let successor = self.successor(globals, genesis.cluster())?;
+        let successor = self.restored.successor(globals, genesis.cluster())?;
         let mut verifier = ReceiptVerifier::from_genesis(genesis);
         if let Some(path) = successor {
             verifier = verifier.restored_as(path)?;
@@ -158,28 +157,7 @@ impl Verify {
         let verdict = verifier
             .verify(&files::read(&self.file)?, &question)
             .map_err(|error| unverified(&self.file, &error))?;
-        globals.output().show(verdict.report())
-    }
-
-    /// The file of the cluster that was restored from `old`. Anyone can write a file that claims a
-    /// restore, so only the user's own files count, and never `--cluster`.
-    fn successor(&self, globals: &Globals, old: ClusterId) -> Result<Option<PathBuf>, Failure> {
-        if self.restored.is_some() || globals.config_path().is_err() {
-            return Ok(self.restored.clone());
-        }
-        let config = globals.config()?;
-        let Some(origin) = &config.cluster.origin else { return Ok(None) };
-        if origin.cluster == old {
-            return Ok(Some(config.cluster_path));
-        }
-        if config.cluster.id() != old {
-            note!(
-                "WARNING: your cluster was restored, but not directly from cluster {}. If it descends \
-                 from that one, the operation may have been undone: pass the file of the direct \
-                 successor as --restored",
-                old.0.short()
-            );
-        }
-        Ok(None)
+        let text = if self.details { format!("{verdict:#}") } else { verdict.to_string() };
+        globals.output().print(&text, verdict.report())
     }
 }

@@ -68,6 +68,7 @@ pub(super) struct Asked {
     absent: bool,
     /// Parties, separated by commas.
     consent: Option<String>,
+    needed: Option<usize>,
     party: Option<String>,
     revision: Option<u64>,
     max_age: Option<String>,
@@ -80,6 +81,7 @@ impl Asked {
             value: parse_bytes(self.value)?,
             is_absent: self.absent,
             consent: self.consent.as_deref().map(parse_parties).transpose()?,
+            needed: self.needed,
             party: parse_text(self.party)?,
             revision: self.revision,
             max_age: parse_text::<Span>(self.max_age)?.map(Into::into),

@@ -75,7 +75,7 @@ pub use programs::ProgramError;
 pub use records::StoreSummary;
 pub use store::{KeyValue, raise_revision};
 
-use quorate_state::RawSnapshot;
+use quorate_state::{KeyRange, RawSnapshot};
 
 /// The latest item of a key, if it exists.
 pub fn item_of(key: &[u8], data: &RawSnapshot<'_>) -> Option<Item> {
@@ -84,3 +84,15 @@ pub fn item_of(key: &[u8], data: &RawSnapshot<'_>) -> Option<Item> {
 
 #[cfg(test)]
 mod tests;
+
+/// The current items in a range of keys, in order.
+pub fn items_in(keys: &KeyRange, data: &RawSnapshot<'_>) -> Vec<Item> {
+    history::latest_in(data, keys).map(|(key, record)| record.item(key, true)).collect()
+}
+
+/// The change that gave a key its current value, as the key's history shows it.
+pub fn last_change_of(key: &[u8], data: &RawSnapshot<'_>) -> Option<RecordedChange> {
+    let query = HistoryQuery { limit: 1, ..HistoryQuery::of(key) };
+    let page = key_history::read_page(data, &StoreSummary::of(data), &query).ok()?;
+    page.changes().find(|change| Some(change.revision) == page.present).cloned()
+}

@@ -2,19 +2,22 @@
 //!
 //! The question alone selects the rule. The receipt can only meet that rule or fail it.
 
-use crate::effects::{Ending, KeyChange, ProvedChange, ProvedHistory};
-use crate::{ExpectedValue, NotProvenError, ProvedOperation, Question, sentence};
+use crate::effects::{Ending, KeyChange, KeyRead, ProvedChange, ProvedHistory};
+use crate::{
+    Expected, ExpectedValue, NotProvenError, OutdatedError, ProvedOperation, Question, sentence,
+};
 use quorate_core::name::Name;
-use quorate_core::types::{Digest, Span, Timestamp};
+use quorate_core::types::{Digest, Seq, Span, Timestamp};
 use quorate_core::wire::Blob;
-use quorate_kv::{ChangeCause, RecordedChange};
+use quorate_kv::{ChangeCause, RecordedValue};
 use std::time::Duration;
 
 /// What a receipt has proven.
 pub(crate) enum Answer<'a> {
-    /// The key was as expected. A history may also show the change that made it so.
-    State(&'a ExpectedValue, Option<ProvedChange>),
-    Change(&'a ExpectedValue, ProvedChange),
+    /// The key held this value, or none. A history may also show the change that made it so.
+    State(&'a Blob, Option<RecordedValue>, Option<ProvedChange>),
+    /// The key got this value, or was deleted.
+    Change(&'a Blob, Option<&'a Blob>, ProvedChange),
     History(ProvedHistory),
     Refusal,
     Operation,
@@ -33,33 +36,42 @@ pub(crate) fn answer<'a>(
         NotProvenError::OtherKind { found: kind_of(receipt), needed: kind_needed_for(question) };
     match question {
         Question::State { expected, max_age } => {
-            let change = match (receipt.history(), receipt.plain_get()) {
-                (Some(history), _) => state_in_history(&history, expected)?,
-                (None, Some(read)) if !expected.names_parties() => {
-                    require(read.key == expected.key, NotProvenError::OtherKey)?;
-                    require(read.value == expected.value, NotProvenError::OtherState)?;
-                    None
-                }
+            let state = match (receipt.history(), receipt.plain_get()) {
+                (Some(history), _) => state_in_history(&history, expected),
+                (None, Some(read)) if !expected.names_parties() => state_in_read(&read, expected),
                 (None, Some(_) | None) => return Err(other_kind),
             };
-            require_recent(receipt.time, *max_age, now)?;
-            Ok(Answer::State(expected, change))
+            // An objection to the state also tells what the key holds, so it must be recent, too.
+            require_recent_receipt(receipt, *max_age, now)?;
+            let (value, change) = state?;
+            // A history has only the digest of a large value.
+            let value = if let Expected::Value(known) = &expected.value {
+                Some(whole(known))
+            } else {
+                value
+            };
+            Ok(Answer::State(&expected.key, value, change))
         }
         Question::Change { expected, revision } => {
+            let value = match &expected.value {
+                Expected::Value(value) => Some(value),
+                Expected::Absent => None,
+                Expected::Anything => return Err(NotProvenError::NoSuchChange),
+            };
             let change = match receipt.history() {
                 Some(history) => change_in_history(&history, expected, *revision)?,
-                None if receipt.is_write() => change_by_write(receipt, expected, *revision)?,
+                None if receipt.is_write() => change_by_write(receipt, expected, value, *revision)?,
                 None => return Err(other_kind),
             };
-            Ok(Answer::Change(expected, change))
+            Ok(Answer::Change(&expected.key, value, change))
         }
         Question::History { key, max_age } => {
             let history = receipt.history().ok_or(other_kind)?;
+            require_recent_receipt(receipt, *max_age, now)?;
             require(history.query.key == *key, NotProvenError::OtherKey)?;
             // The sender has chosen the page, and could leave out the changes that it dislikes.
             let is_only_page = history.query.until == 0 && history.page.next.is_none();
             require(is_only_page, NotProvenError::PartOfHistory)?;
-            require_recent(receipt.time, *max_age, now)?;
             Ok(Answer::History(history))
         }
         Question::Refusal { party } => {
@@ -112,21 +124,38 @@ fn kind_needed_for(question: &Question) -> &'static str {
     }
 }
 
+/// What a key held, and the change that made it so.
+type KeyState = (Option<RecordedValue>, Option<ProvedChange>);
+
+fn state_in_read(read: &KeyRead, expected: &ExpectedValue) -> Result<KeyState, NotProvenError> {
+    require(read.key == expected.key, NotProvenError::OtherKey)?;
+    let value = read.value.as_ref().map(whole);
+    require(is_expected(value.as_ref(), &expected.value), NotProvenError::OtherState)?;
+    Ok((value, None))
+}
+
 /// Every page of a history names the key's present revision, so an earlier page cannot pass an old
 /// value off as the present one.
 fn state_in_history(
     history: &ProvedHistory,
     expected: &ExpectedValue,
-) -> Result<Option<ProvedChange>, NotProvenError> {
+) -> Result<KeyState, NotProvenError> {
     require(history.query.key == expected.key, NotProvenError::OtherKey)?;
-    let exists = history.page.present.is_some();
-    require(exists == expected.value.is_some(), NotProvenError::OtherState)?;
     let Some(last) = history.last_change() else {
-        require(!exists && !expected.names_parties(), NotProvenError::LastChangeHidden)?;
-        return Ok(None);
+        if history.page.present.is_some() {
+            require(expected.value != Expected::Absent, NotProvenError::OtherState)?;
+            return Err(NotProvenError::LastChangeHidden);
+        }
+        require(is_expected(None, &expected.value), NotProvenError::OtherState)?;
+        require(!expected.names_parties(), NotProvenError::DeletionHidden)?;
+        return Ok((None, None));
     };
-    require(has_value(last, expected.value.as_ref()), NotProvenError::OtherState)?;
-    require_parties(last.into(), expected).map(Some)
+    let is_consistent = history.page.present.is_some() == last.value.is_some();
+    require(
+        is_consistent && is_expected(last.value.as_ref(), &expected.value),
+        NotProvenError::OtherState,
+    )?;
+    Ok((last.value.clone(), Some(require_parties(last.into(), expected)?)))
 }
 
 /// The key may have had the value several times. The latest change that meets the question counts.
@@ -140,7 +169,7 @@ fn change_in_history(
         .page
         .changes()
         .filter(|change| revision.is_none_or(|revision| revision == change.revision))
-        .filter(|change| has_value(change, expected.value.as_ref()));
+        .filter(|change| is_expected(change.value.as_ref(), &expected.value));
     let mut latest_error = None;
     for change in candidates {
         match require_parties(change.into(), expected) {
@@ -151,18 +180,31 @@ fn change_in_history(
     Err(latest_error.unwrap_or(NotProvenError::NoSuchChangeInHistory))
 }
 
-fn has_value(change: &RecordedChange, value: Option<&Blob>) -> bool {
-    change.value.as_ref().map(|value| value.digest) == value.map(|value| Digest::of(value))
+fn is_expected(found: Option<&RecordedValue>, expected: &Expected) -> bool {
+    match expected {
+        Expected::Value(value) => found.is_some_and(|found| found.digest == Digest::of(value)),
+        Expected::Absent => found.is_none(),
+        Expected::Anything => true,
+    }
+}
+
+fn whole(value: &Blob) -> RecordedValue {
+    RecordedValue {
+        digest: Digest::of(value),
+        size: value.len() as u64,
+        bytes: Some(value.clone()),
+    }
 }
 
 /// Requires that the operation gave the key the expected value, and did nothing else to it.
 fn change_by_write(
     receipt: &ProvedOperation,
     expected: &ExpectedValue,
+    value: Option<&Blob>,
     revision: Option<u64>,
 ) -> Result<ProvedChange, NotProvenError> {
     let key = expected.key.clone();
-    let wanted = match &expected.value {
+    let wanted = match value {
         Some(value) => KeyChange::Put { key, value: Some(value.clone()) },
         None => KeyChange::Delete { key },
     };
@@ -179,11 +221,10 @@ fn require_parties(
     change: ProvedChange,
     expected: &ExpectedValue,
 ) -> Result<ProvedChange, NotProvenError> {
-    let consenting = change.cause.parties();
-    if let Some(party) = expected.consent.iter().find(|party| !consenting.contains(party)) {
+    if !expected.consent.is_met_by(change.cause.parties()) {
         require(change.cause != ChangeCause::Unknown, NotProvenError::UnknownConsent)?;
         let how = sentence::how_it_was_made(&change);
-        return Err(NotProvenError::MissingConsent { party: party.clone(), how });
+        return Err(NotProvenError::MissingConsent { required: expected.consent.clone(), how });
     }
     require_party(change.party.as_ref(), expected.party.as_ref())?;
     Ok(change)
@@ -198,19 +239,34 @@ fn require_party(found: Option<&Name>, expected: Option<&Name>) -> Result<(), No
     }
 }
 
-/// A time far in the future fails, too, because a clock that is behind would otherwise accept every
-/// receipt as new.
-fn require_recent(
-    time: Timestamp,
-    max_age: Option<Duration>,
+fn require_recent_receipt(
+    receipt: &ProvedOperation,
+    max_age: Duration,
     now: Timestamp,
-) -> Result<(), NotProvenError> {
-    let Some(max_age) = max_age.map(Span::from) else { return Ok(()) };
-    if now.0.abs_diff(time.0) <= max_age.0 {
+) -> Result<(), OutdatedError> {
+    if receipt.is_cluster_replaced {
+        return Err(OutdatedError::Replaced);
+    }
+    require_recent(receipt.time, receipt.epoch_end, max_age.into(), now)
+}
+
+/// Requires that what a quorum has signed at this agreed time can speak for the present.
+pub fn require_recent(
+    time: Timestamp,
+    epoch_end: Option<Seq>,
+    max_age: Span,
+    now: Timestamp,
+) -> Result<(), OutdatedError> {
+    // Whoever has collected the old keys of a quorum can sign any time with them. An honest sender
+    // loses nothing, because it can always ask the present members.
+    if epoch_end.is_some() {
+        Err(OutdatedError::EpochEnded)
+    } else if now.0.abs_diff(time.0) <= max_age.0 {
         Ok(())
     } else if time < now {
-        Err(NotProvenError::TooOld { time: time.rounded(), max_age })
+        Err(OutdatedError::TooOld { time: time.rounded(), max_age })
     } else {
-        Err(NotProvenError::InFuture { time: time.rounded(), max_age })
+        // A clock that is behind would otherwise accept every receipt as new.
+        Err(OutdatedError::InFuture { time: time.rounded(), max_age })
     }
 }

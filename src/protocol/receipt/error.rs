@@ -1,5 +1,6 @@
 //! Why a file gets no verdict. Every front end shows these messages, so they include the remedy.
 
+use crate::RequiredConsent;
 use crate::file::{InvalidReceipt, ReceiptFormatError};
 use quorate_core::format::{DecodeError, Format, VersionError};
 use quorate_core::name::Name;
@@ -115,13 +116,18 @@ pub enum NotProvenError {
     )]
     LastChangeHidden,
     #[error(
+        "the key did NOT exist when the receipt was made, but its history does not show who deleted \
+         it, or whether it ever existed: to prove only that it is absent, name no parties"
+    )]
+    DeletionHidden,
+    #[error(
         "the receipt shows only a part of the key's history: ask for one that was made without \
          --revision and --limit. A history of over 256 changes needs a ledger"
     )]
     PartOfHistory,
     /// `how` says how the change did come about.
-    #[error("the change was made WITHOUT the consent of {party}: it was made {how}")]
-    MissingConsent { party: Name, how: String },
+    #[error("the change was made WITHOUT the consent of {required}: it was made {how}")]
+    MissingConsent { required: RequiredConsent, how: String },
     #[error(
         "the consent to the change is UNKNOWN, because it is from before the switch to protocol \
          version 4, or had fewer than two consents and is compacted: ask for a ledger, or let the \
@@ -132,11 +138,24 @@ pub enum NotProvenError {
     OtherParty { found: Name, expected: Name },
     #[error("the receipt shows no party as the author, so it cannot prove that it was {expected}")]
     UnknownParty { expected: Name },
-    #[error("the receipt was made at {time}, which is more than {max_age} ago: ask for a new one")]
+    #[error("the receipt {0}")]
+    Outdated(#[from] OutdatedError),
+}
+
+/// Why a genuine receipt or ledger says nothing about the present. Continues "the receipt".
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OutdatedError {
+    #[error("was made at {time}, which is more than {max_age} ago: ask for a new one")]
     TooOld { time: Timestamp, max_age: Span },
     #[error(
-        "the receipt was made at {time}, which is more than {max_age} in the future: check this \
-         computer's clock"
+        "was made at {time}, which is more than {max_age} in the future: check this computer's clock"
     )]
     InFuture { time: Timestamp, max_age: Span },
+    #[error("is signed with keys that the replicas have replaced since: ask for a new one")]
+    EpochEnded,
+    #[error(
+        "is from a cluster that a restored one has replaced: ask for one of the restored cluster"
+    )]
+    Replaced,
 }

@@ -1,6 +1,6 @@
 //! A [`Question`] as the flat list of options that the command line, HTTP and Python have in common.
 
-use crate::{ExpectedValue, Question};
+use crate::{Expected, ExpectedValue, Question, RequiredConsent};
 use quorate_core::name::Name;
 use quorate_core::wire::Blob;
 use std::str::FromStr;
@@ -62,6 +62,7 @@ pub struct QuestionOptions {
     pub value: Option<Blob>,
     pub is_absent: bool,
     pub consent: Option<Vec<Name>>,
+    pub needed: Option<usize>,
     pub party: Option<Name>,
     pub revision: Option<u64>,
     pub max_age: Option<Duration>,
@@ -78,6 +79,22 @@ pub enum QuestionError {
     Unused { kind: QuestionKind, option: &'static str },
     #[error("the consent names no party, so it would check nothing: name at least one")]
     NoParty,
+    #[error(
+        "the number of needed consents must be between 1 and that of the parties that you name"
+    )]
+    Needed,
+}
+
+/// The consent that a user's options require.
+pub fn required_consent(
+    parties: Option<Vec<Name>>,
+    needed: Option<usize>,
+) -> Result<RequiredConsent, QuestionError> {
+    if parties.as_ref().is_some_and(Vec::is_empty) {
+        return Err(QuestionError::NoParty);
+    }
+    let consent = RequiredConsent::of(parties.unwrap_or_default(), needed);
+    if consent.is_possible() { Ok(consent) } else { Err(QuestionError::Needed) }
 }
 
 impl QuestionOptions {
@@ -85,15 +102,16 @@ impl QuestionOptions {
     /// would otherwise believe that they had been checked.
     pub fn into_question(mut self, kind: QuestionKind) -> Result<Question, QuestionError> {
         let question = match kind {
-            QuestionKind::State => {
-                Question::State { expected: self.take_value(kind)?, max_age: self.max_age.take() }
-            }
+            QuestionKind::State => Question::State {
+                expected: self.take_value(kind)?,
+                max_age: self.take_max_age(kind)?,
+            },
             QuestionKind::Change => Question::Change {
                 expected: self.take_value(kind)?,
                 revision: self.revision.take(),
             },
             QuestionKind::History => {
-                Question::History { key: self.take_key(kind)?, max_age: self.max_age.take() }
+                Question::History { key: self.take_key(kind)?, max_age: self.take_max_age(kind)? }
             }
             QuestionKind::Refusal => Question::Refusal { party: self.party.take() },
             QuestionKind::Operation => Question::Operation,
@@ -111,27 +129,31 @@ impl QuestionOptions {
     fn take_value(&mut self, kind: QuestionKind) -> Result<ExpectedValue, QuestionError> {
         let key = self.take_key(kind)?;
         let is_absent = std::mem::take(&mut self.is_absent);
-        if self.value.is_some() == is_absent {
-            return Err(QuestionError::Missing { kind, option: "either a value, or 'absent'" });
-        }
-        if self.consent.as_ref().is_some_and(Vec::is_empty) {
-            return Err(QuestionError::NoParty);
-        }
-        Ok(ExpectedValue {
-            key,
-            value: self.value.take(),
-            consent: self.consent.take().unwrap_or_default(),
-            party: self.party.take(),
-        })
+        let value = match (self.value.take(), is_absent) {
+            (Some(value), false) => Expected::Value(value),
+            (None, true) => Expected::Absent,
+            (None, false) if kind == QuestionKind::State => Expected::Anything,
+            _ => {
+                return Err(QuestionError::Missing { kind, option: "either a value, or 'absent'" });
+            }
+        };
+        let consent = required_consent(self.consent.take(), self.needed.take())?;
+        Ok(ExpectedValue { key, value, consent, party: self.party.take() })
+    }
+
+    fn take_max_age(&mut self, kind: QuestionKind) -> Result<Duration, QuestionError> {
+        let option = "a maximum age, or else a receipt from before a later change would pass";
+        self.max_age.take().ok_or(QuestionError::Missing { kind, option })
     }
 
     fn first_remaining(&self) -> Option<&'static str> {
-        let QuestionOptions { key, value, is_absent, consent, party, revision, max_age } = self;
+        let QuestionOptions { key, value, is_absent, consent, needed, party, revision, max_age } =
+            self;
         let options = [
             ("a key", key.is_some()),
             ("a value", value.is_some()),
             ("an absence", *is_absent),
-            ("a consent", consent.is_some()),
+            ("a consent", consent.is_some() || needed.is_some()),
             ("a party", party.is_some()),
             ("a revision", revision.is_some()),
             ("a maximum age", max_age.is_some()),

@@ -2,6 +2,8 @@
 
 use quorate_core::name::Name;
 use quorate_core::wire::Blob;
+use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 
 /// What you want a receipt to prove.
@@ -11,14 +13,14 @@ use std::time::Duration;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Question {
-    /// Did the key hold this value when the receipt was made?
+    /// What did the key hold when the receipt was made, and was that what you expect?
     ///
     /// The receipt of a history answers this. So does that of a plain get, unless you require a
     /// consent or a party.
     State {
         expected: ExpectedValue,
-        /// Without a maximum age, a receipt from before a later change passes, too.
-        max_age: Option<Duration>,
+        /// The receipt must be at most this old, and its epoch must not be known to have ended.
+        max_age: Duration,
     },
     /// Was the key set to this value, or deleted, at some time? A later change may have undone that.
     ///
@@ -28,8 +30,9 @@ pub enum Question {
         /// The revision of the change, if you mean a particular one.
         revision: Option<u64>,
     },
-    /// Does the receipt show all changes of this key that the cluster still had on record?
-    History { key: Blob, max_age: Option<Duration> },
+    /// Does the receipt show all changes of this key that the cluster still had on record? It must
+    /// be as recent as for [`Question::State`].
+    History { key: Blob, max_age: Duration },
     /// Was an operation refused? It may be any operation, so read the verdict's details.
     Refusal {
         /// The party that sent the operation.
@@ -44,30 +47,105 @@ pub enum Question {
 #[non_exhaustive]
 pub struct ExpectedValue {
     pub key: Blob,
-    /// `None` if the key must be absent.
-    pub value: Option<Blob>,
-    /// Parties that must have consented. If there are none, one client may have acted alone.
-    pub consent: Vec<Name>,
+    pub value: Expected,
+    /// If that requires nothing, one client may have acted alone.
+    pub consent: RequiredConsent,
     /// The party that must have made the change. Under a consent policy, that is the last approver.
     pub party: Option<Name>,
 }
 
+/// What a key must hold.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Expected {
+    Value(Blob),
+    Absent,
+    /// Any value, or none. The verdict says which. No receipt proves this as a change.
+    Anything,
+}
+
+/// The parties that must have consented to a change. By default, there are none.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct RequiredConsent {
+    parties: BTreeSet<Name>,
+    /// How many of them are enough. `None` if all are needed.
+    needed: Option<usize>,
+}
+
+impl RequiredConsent {
+    /// Requires the consent of at least `needed` of these parties, or else that of all.
+    pub fn of(parties: impl IntoIterator<Item = Name>, needed: Option<usize>) -> RequiredConsent {
+        RequiredConsent { parties: parties.into_iter().collect(), needed }
+    }
+
+    /// Whether every change meets it.
+    pub fn is_none(&self) -> bool {
+        *self == RequiredConsent::default()
+    }
+
+    pub fn is_met_by(&self, consenting: &[Name]) -> bool {
+        let count = self.parties.iter().filter(|party| consenting.contains(party)).count();
+        // A count of 0 is a mistake, which must not switch the check off.
+        count >= self.needed.map_or(self.parties.len(), |needed| needed.max(1))
+    }
+
+    pub(crate) fn is_possible(&self) -> bool {
+        self.needed.is_none_or(|needed| (1..=self.parties.len()).contains(&needed))
+    }
+}
+
+/// Continues "the consent of".
+impl fmt::Display for RequiredConsent {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(needed) = self.needed {
+            write!(out, "{needed} of ")?;
+        }
+        let names = Vec::from_iter(self.parties.iter().map(Name::as_str));
+        match &names[..] {
+            [others @ .., last] if !others.is_empty() => {
+                write!(out, "{} and {last}", others.join(", "))
+            }
+            _ => write!(out, "{}", names.concat()),
+        }
+    }
+}
+
 impl ExpectedValue {
+    /// Expects nothing of a key, because you want to learn what it holds.
+    pub fn anything(key: impl AsRef<[u8]>) -> ExpectedValue {
+        let consent = RequiredConsent::default();
+        ExpectedValue { key: key.as_ref().into(), value: Expected::Anything, consent, party: None }
+    }
+
     /// Expects that a key has this value.
     pub fn new(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> ExpectedValue {
-        ExpectedValue { value: Some(value.as_ref().into()), ..ExpectedValue::absent(key) }
+        ExpectedValue {
+            value: Expected::Value(value.as_ref().into()),
+            ..ExpectedValue::anything(key)
+        }
     }
 
     /// Expects that a key does not exist, or, as a change, that it was deleted.
     pub fn absent(key: impl AsRef<[u8]>) -> ExpectedValue {
-        ExpectedValue { key: key.as_ref().into(), value: None, consent: Vec::new(), party: None }
+        ExpectedValue { value: Expected::Absent, ..ExpectedValue::anything(key) }
     }
 
     /// Also requires that at least these parties have consented to the change.
     #[must_use]
     pub fn with_consent(mut self, parties: impl IntoIterator<Item = Name>) -> ExpectedValue {
-        self.consent.extend(parties);
+        self.consent.parties.extend(parties);
+        self.consent.needed = None;
         self
+    }
+
+    /// Requires what a consent policy promises: that at least `needed` of these parties have
+    /// consented. This replaces any consent that was required before.
+    #[must_use]
+    pub fn with_consent_of_any(
+        self,
+        needed: usize,
+        parties: impl IntoIterator<Item = Name>,
+    ) -> ExpectedValue {
+        ExpectedValue { consent: RequiredConsent::of(parties, Some(needed)), ..self }
     }
 
     /// Also requires that this party has made the change.
@@ -78,6 +156,6 @@ impl ExpectedValue {
 
     /// Whether the receipt must show how the key got its value.
     pub(crate) fn names_parties(&self) -> bool {
-        !self.consent.is_empty() || self.party.is_some()
+        !self.consent.is_none() || self.party.is_some()
     }
 }

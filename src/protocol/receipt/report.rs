@@ -28,6 +28,8 @@ pub struct Report {
     verdict: String,
     proven: Fields,
     not_proven: Fields,
+    /// Whether the text has `proven` only on request.
+    is_brief: bool,
 }
 
 /// Named values, in the order in which they are shown.
@@ -147,13 +149,22 @@ const ENDED_EPOCH: &str = "The epoch of these signatures has ended, which is nor
     sign for that epoch. If you need to rule that out, ask for a new file,\n\
     or for a ledger that reaches into the current epoch.";
 
+const REPLACED: &str = "A restored cluster has replaced this one, and has kept each operation\n\
+    that you were shown. For anything later, ask the restored cluster.";
+
 const LATER_EPOCHS: &str = "If the replicas have changed their keys since your cluster file was\n\
     written, a quorum that kept its old keys could have signed this. So\n\
     use a current cluster file, from a party that you rely on.";
 
 impl Report {
     pub fn new(kind: &'static str, proven: Fields, not_proven: Fields) -> Report {
-        Report { kind, verdict: format!("The {kind} is valid."), proven, not_proven }
+        Report {
+            kind,
+            verdict: format!("The {kind} is valid."),
+            proven,
+            not_proven,
+            is_brief: false,
+        }
     }
 
     /// Says more than that the file is valid.
@@ -161,10 +172,33 @@ impl Report {
         Report { verdict: verdict.into(), ..self }
     }
 
+    /// Makes the report the answer to a question, with further facts and caveats.
+    pub fn answering(self, verdict: String, proven: Fields, not_proven: Fields) -> Report {
+        Report {
+            verdict,
+            proven: proven.and(self.proven),
+            not_proven: not_proven.and(self.not_proven),
+            ..self
+        }
+    }
+
+    /// Leaves the details out of the text, unless that is formatted with `{:#}`.
+    pub fn brief(self) -> Report {
+        Report { is_brief: true, ..self }
+    }
+
+    /// Says so if a restored cluster has replaced the one that signed.
+    pub fn replaced_by_restore(self, is_replaced: bool) -> Report {
+        Report {
+            not_proven: self.not_proven.and_if(is_replaced, fields! { successor: REPLACED }),
+            ..self
+        }
+    }
+
     /// Adds what the signatures of a quorum leave open: that its epoch may have ended (EP-9), and
     /// that a restored cluster only repeats what its founders have put into it (HI-5).
     pub fn signed_by_quorum(self, epoch_end: Option<Seq>, is_cluster_restored: bool) -> Report {
-        let Report { kind, mut verdict, mut proven, mut not_proven } = self;
+        let Report { kind, mut verdict, mut proven, mut not_proven, is_brief } = self;
         if is_cluster_restored {
             verdict[..1].make_ascii_lowercase();
             verdict = format!("{RESTORED_CLUSTER} {verdict}");
@@ -179,7 +213,7 @@ impl Report {
             // cluster file.
             not_proven = not_proven.and(fields! { later_epochs: LATER_EPOCHS });
         }
-        Report { kind, verdict, proven, not_proven }
+        Report { kind, verdict, proven, not_proven, is_brief }
     }
 
     /// The first line of the text, and `verdict` in JSON.
@@ -211,11 +245,12 @@ impl Report {
     }
 }
 
-/// The report for people. It consists of printable ASCII and newlines, and truncates nothing.
+/// The report for people. It consists of printable ASCII and newlines, and its details truncate nothing.
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lines = vec![self.verdict.clone()];
-        for (title, fields) in [("Still unproven:", &self.not_proven), ("Proven:", &self.proven)] {
+        let details = (out.alternate() || !self.is_brief).then_some(("Proven:", &self.proven));
+        for (title, fields) in [("Still unproven:", &self.not_proven)].into_iter().chain(details) {
             lines.extend([String::new(), title.to_owned()]);
             lines.extend(indented(fields.lines()));
         }

@@ -3,22 +3,26 @@
 //! Many readers stop after this line, so it names the key, the value, the time and the parties, and
 //! says so if the receipt shows that a change has been undone.
 
+use crate::ProvedOperation;
 use crate::answer::Answer;
 use crate::effects::{Ending, ProvedChange, ProvedHistory};
-use crate::{ExpectedValue, ProvedOperation};
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
-use quorate_kv::ChangeCause;
+use quorate_core::wire::Blob;
+use quorate_kv::{ChangeCause, RecordedValue};
 
-/// Longer keys and values are cut. The details below the sentence have all their bytes.
+/// Longer keys and values are cut. The details of the verdict have all their bytes.
 const MAX_QUOTED_BYTES: usize = 64;
 
 pub(crate) fn sentence(receipt: &ProvedOperation, answer: &Answer<'_>) -> String {
     let time = receipt.time.rounded();
     let sender = author(receipt.party.as_ref(), Some(&receipt.client_name));
     match answer {
-        Answer::State(expected, change) => of_state(expected, change.as_ref(), time),
-        Answer::Change(expected, change) => of_change(expected, change, receipt.history()),
+        Answer::State(key, value, change) => of_state(key, value.as_ref(), change.as_ref(), time),
+        Answer::Change(key, value, change) => {
+            // The keys of an ended epoch can sign any time, so they must not speak of the present.
+            of_change(key, *value, change, receipt.history(), receipt.epoch_end.is_some())
+        }
         Answer::History(history) => of_history(history, time),
         Answer::Refusal => format!("The cluster REFUSED an operation of {sender} at {time}."),
         Answer::Operation => {
@@ -32,9 +36,18 @@ pub(crate) fn sentence(receipt: &ProvedOperation, answer: &Answer<'_>) -> String
     }
 }
 
-fn of_state(expected: &ExpectedValue, change: Option<&ProvedChange>, time: Timestamp) -> String {
-    let key = quote(&expected.key);
-    match (expected.value.as_deref().map(quote), change.map(how_it_was_made)) {
+fn of_state(
+    key: &[u8],
+    value: Option<&RecordedValue>,
+    change: Option<&ProvedChange>,
+    time: Timestamp,
+) -> String {
+    let key = quote(key);
+    let value = value.map(|RecordedValue { digest, size, bytes }| match bytes {
+        Some(bytes) => quote(bytes),
+        None => format!("{size} bytes with the SHA-256 {digest}"),
+    });
+    match (value, change.map(how_it_was_made)) {
         (Some(value), None) => format!("The key {key} held {value} at {time}."),
         (Some(value), Some(how)) => format!("The key {key} held {value} at {time}, written {how}."),
         (None, None) => format!("The key {key} did not exist at {time}."),
@@ -45,21 +58,23 @@ fn of_state(expected: &ExpectedValue, change: Option<&ProvedChange>, time: Times
 }
 
 fn of_change(
-    expected: &ExpectedValue,
+    key: &[u8],
+    value: Option<&Blob>,
     change: &ProvedChange,
     history: Option<ProvedHistory>,
+    has_epoch_ended: bool,
 ) -> String {
-    let key = quote(&expected.key);
-    let what = match &expected.value {
+    let key = quote(key);
+    let what = match value {
         Some(value) => format!("set to {}", quote(value)),
         None => "deleted".to_owned(),
     };
     let when = change.time.map_or("an unknown time".to_owned(), |time| time.rounded().to_string());
     let how = how_it_was_made(change);
-    let fate = match history {
-        Some(history) => fate_of(change, expected.value.is_none(), &history),
-        None => "but may have changed since".to_owned(),
-    };
+    let fate = history.map(|history| fate_of(change, value.is_none(), &history));
+    let says_unchanged = |fate: &String| fate.starts_with("and ");
+    let fate = fate.filter(|fate| !(has_epoch_ended && says_unchanged(fate)));
+    let fate = fate.as_deref().unwrap_or("but may have changed since");
     format!("The key {key} was {what} at {when} {how}, {fate}.")
 }
 

@@ -8,12 +8,15 @@ use crate::{NotProvenError, ProvedChange, ProvedOperation, Question};
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
 use quorate_core::wire::Blob;
+use quorate_kv::RecordedValue;
 use std::fmt;
 
-/// What a receipt has proven. It displays as the text of `quorate receipt verify`.
+/// What a receipt has proven. It displays as the text of `quorate receipt verify`, and with `{:#}` as
+/// that of `--details`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Verdict {
     operation: ProvedOperation,
+    value: Option<RecordedValue>,
     change: Option<ProvedChange>,
     party: Option<Name>,
     report: Report,
@@ -29,8 +32,8 @@ impl Verdict {
     ) -> Result<Verdict, NotProvenError> {
         let answer = answer(&operation, question, now)?;
         let change = match &answer {
-            Answer::State(_, change) => change.clone(),
-            Answer::Change(_, change) => Some(change.clone()),
+            Answer::State(_, _, change) => change.clone(),
+            Answer::Change(_, _, change) => Some(change.clone()),
             Answer::History(_) | Answer::Refusal | Answer::Operation => None,
         };
         let party = match &change {
@@ -38,17 +41,32 @@ impl Verdict {
             None if operation.is_sender_only_a_reader() || operation.plain_get().is_some() => None,
             None => operation.party.clone(),
         };
-        let proven = describe_receipt(&operation, change.as_ref());
+        let mut proven = describe_receipt(&operation, change.as_ref());
+        let mut value = None;
+        if let Answer::State(key, found, _) = &answer {
+            proven = fields! { state: describe_state(key, found.as_ref()) }.and(proven);
+            value.clone_from(found);
+        }
         let not_proven = list_unproven(&operation, question, change.as_ref());
         let report = Report::new("receipt", proven, not_proven)
             .with_verdict(sentence(&operation, &answer))
+            .replaced_by_restore(operation.is_cluster_replaced)
             .signed_by_quorum(operation.epoch_end, operation.is_cluster_restored);
-        Ok(Verdict { operation, change, party, report })
+        // The other questions accept any operation, so only the details say what has happened.
+        let is_specific = !matches!(answer, Answer::Refusal | Answer::Operation);
+        let report = if is_specific { report.brief() } else { report };
+        Ok(Verdict { operation, value, change, party, report })
     }
 
     /// The answer in one sentence, for people.
     pub fn sentence(&self) -> &str {
         self.report.verdict()
+    }
+
+    /// What the key held, if you asked for its state and it existed. A history has only the digest of
+    /// a value of more than 256 bytes.
+    pub fn value(&self) -> Option<&RecordedValue> {
+        self.value.as_ref()
     }
 
     /// The party that made the change or sent the operation. It is `None` if that party is unknown,
@@ -80,9 +98,6 @@ impl fmt::Display for Verdict {
     }
 }
 
-const ANY_AGE: &str = "You set no maximum age, so a receipt from before a later change passes,\n\
-    too. To learn about the present, set one and ask for a new receipt.";
-
 const CHANGED_SINCE: &str = "The key may have changed since the time above.";
 
 const MAY_BE_UNDONE: &str = "This change passes even if a later one has undone it. To learn what\n\
@@ -91,15 +106,12 @@ const MAY_BE_UNDONE: &str = "This change passes even if a later one has undone i
 const ANY_OPERATION: &str = "The receipt of any such operation passes, so read below which one\n\
     this is. To check a key, ask a more specific question.";
 
-const ATTESTED_CONSENT: &str = "The replicas that are named below attest the consent. Only a ledger\n\
-    has the consenting parties' own signatures, so ask for one if you\n\
-    suspect that a quorum of the replicas has conspired.";
+const ATTESTED_CONSENT: &str = "The replicas attest the consent. Only a ledger has the consenting\n\
+    parties' own signatures, so ask for one if you suspect that a quorum\n\
+    of the replicas has conspired.";
 
 const GAPS: &str = "A gap may hide changes that fewer than two parties consented to, and\n\
     any change from before protocol version 4. A ledger shows them.";
-
-const REPLACED: &str = "A restored cluster has replaced this one, and has kept this operation.\n\
-    For anything later, ask for a receipt of the restored cluster.";
 
 /// What a reader must not conclude from the answer, each with what to do about it.
 fn list_unproven(
@@ -108,8 +120,8 @@ fn list_unproven(
     change: Option<&ProvedChange>,
 ) -> Fields {
     let of_question = match question {
-        Question::State { max_age, .. } | Question::History { max_age, .. } => {
-            fields! { current_state: if max_age.is_some() { CHANGED_SINCE } else { ANY_AGE } }
+        Question::State { .. } | Question::History { .. } => {
+            fields! { current_state: CHANGED_SINCE }
         }
         Question::Change { .. } => fields! { current_state: MAY_BE_UNDONE },
         Question::Refusal { .. } | Question::Operation => fields! { relevance: ANY_OPERATION },
@@ -122,7 +134,12 @@ fn list_unproven(
     of_question
         .and_if(shows_consent, fields! { signatures_of_the_parties: ATTESTED_CONSENT })
         .and_if(has_gap && change.is_none(), fields! { gaps: GAPS })
-        .and_if(receipt.is_cluster_replaced, fields! { successor: REPLACED })
+}
+
+fn describe_state(key: &Blob, found: Option<&RecordedValue>) -> Fields {
+    let state = fields! { key, exists: found.is_some() };
+    let Some(RecordedValue { digest, size, bytes }) = found else { return state };
+    state.and(fields! { value: or_else(bytes, "too large to be shown"), value_bytes: size, sha256: digest })
 }
 
 fn describe_receipt(receipt: &ProvedOperation, change: Option<&ProvedChange>) -> Fields {

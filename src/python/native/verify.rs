@@ -16,6 +16,7 @@ pub(crate) struct Asked {
     value: Option<Vec<u8>>,
     is_absent: bool,
     consent: Option<Vec<String>>,
+    needed: Option<usize>,
     party: Option<String>,
     revision: Option<u64>,
     /// In seconds.
@@ -31,6 +32,7 @@ impl Asked {
             value: self.value.map(Into::into),
             is_absent: self.is_absent,
             consent: Option::<Result<_, _>>::transpose(consent).map_err(invalid)?,
+            needed: self.needed,
             party: self.party.map(|party| party.parse()).transpose().map_err(invalid)?,
             revision: self.revision,
             max_age: self.max_age.map(Duration::try_from_secs_f64).transpose().map_err(invalid)?,
@@ -42,6 +44,8 @@ impl Asked {
 #[derive(IntoPyObject)]
 pub(crate) struct Verdict {
     sentence: String,
+    exists: bool,
+    value: Option<Vec<u8>>,
     party: Option<String>,
     consent: Vec<String>,
     time: u64,
@@ -75,6 +79,8 @@ pub(crate) fn verify(
     let consent = verdict.change().map_or(&[][..], |change| change.cause.parties());
     Ok(Verdict {
         sentence: verdict.sentence().to_owned(),
+        exists: verdict.value().is_some(),
+        value: verdict.value().and_then(|value| Some(value.bytes.as_ref()?.to_vec())),
         party: verdict.party().map(ToString::to_string),
         consent: consent.iter().map(ToString::to_string).collect(),
         time: operation.time.0,

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from os import PathLike, fspath
+from types import EllipsisType
 from typing import Any
 
 from . import _native
@@ -25,6 +26,7 @@ class Question:
     value: bytes | None = None
     is_absent: bool = False
     consent: Sequence[str] | None = None
+    needed: int | None = None
     party: str | None = None
     revision: int | None = None
     max_age: float | None = None
@@ -32,23 +34,25 @@ class Question:
     @staticmethod
     def state(
         key: Data,
-        value: Data | None,
+        value: Data | None | EllipsisType = ...,
         *,
+        max_age: float,
         consent: Sequence[str] | None = None,
+        needed: int | None = None,
         party: str | None = None,
-        max_age: float | None = None,
     ) -> "Question":
-        """Did the key hold this value, or not exist if that is None, at most `max_age` seconds ago?
+        """What did the key hold at most `max_age` seconds ago? Pass a value to require it, or None to require that there was none.
 
-        Without `max_age`, a receipt from before a later change passes, too. With `consent` or `party`, you need the
-        receipt of a history, and otherwise that of a get is enough.
+        All parties in `consent` must have agreed to the key's last change, or any `needed` of them. With `consent` or
+        `party`, you need the receipt of a history, and otherwise that of a get is enough.
         """
         return Question(
             kind="state",
             key=encode(key),
-            value=encode_optional(value),
+            value=None if isinstance(value, EllipsisType) else encode_optional(value),
             is_absent=value is None,
             consent=consent,
+            needed=needed,
             party=party,
             max_age=max_age,
         )
@@ -59,6 +63,7 @@ class Question:
         value: Data | None,
         *,
         consent: Sequence[str] | None = None,
+        needed: int | None = None,
         party: str | None = None,
         revision: int | None = None,
     ) -> "Question":
@@ -69,12 +74,13 @@ class Question:
             value=encode_optional(value),
             is_absent=value is None,
             consent=consent,
+            needed=needed,
             party=party,
             revision=revision,
         )
 
     @staticmethod
-    def history(key: Data, *, max_age: float | None = None) -> "Question":
+    def history(key: Data, *, max_age: float) -> "Question":
         """Does the receipt show all changes of this key that the cluster still had on record?"""
         return Question(kind="history", key=encode(key), max_age=max_age)
 
@@ -95,6 +101,10 @@ class Verdict:
 
     sentence: str
     """The answer in one sentence, for people."""
+    exists: bool
+    """Whether you asked for the state of a key, and the key existed."""
+    value: bytes | None
+    """What that key held. A history has only the digest of a value of more than 256 bytes, which is in `report`."""
     party: str | None
     """The party that made the change or sent the operation, if that is known. It is never one that merely read the key."""
     consent: list[str]

@@ -1,8 +1,8 @@
 //! Verifies receipts offline, with only the cluster file and the cluster's id.
 //!
 //! A genuine receipt may prove something else than its sender claims, so you state the [`Question`]
-//! that it must answer. This example asks whether the fee was 120 within the last hour, and whether
-//! acme and bolt had agreed to that:
+//! that it must answer. This example asks whether the fee was 120 within the last 90 seconds, and
+//! whether acme and bolt had agreed to that:
 //!
 //! ```no_run
 //! # fn example(published_id: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -13,7 +13,7 @@
 //! let parties = ["acme".parse()?, "bolt".parse()?];
 //! let question = Question::State {
 //!     expected: ExpectedValue::new("contracts/fee", "120").with_consent(parties),
-//!     max_age: Some(Duration::from_secs(3600)),
+//!     max_age: Duration::from_secs(90),
 //! };
 //! let verdict = verifier.verify(&std::fs::read("fee.receipt")?, &question)?;
 //! println!("{}", verdict.sentence());
@@ -22,7 +22,7 @@
 
 use quorate_config::{ClusterFile, ConfigError, wrong};
 use quorate_core::crypto::Ed25519;
-use quorate_core::types::{Span, Timestamp};
+use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_message::{VerifiedGenesis, Verifier};
 use quorate_receipt::TrustedCluster;
 use std::path::Path;
@@ -32,8 +32,8 @@ use std::time::SystemTime;
 pub use quorate_core::crypto::{ClusterId, ClusterIdError};
 pub use quorate_core::types::Epoch;
 pub use quorate_receipt::{
-    ExpectedValue, NoTxnError, NotProvenError, ProvedChange, ProvedHistory, ProvedOperation,
-    ProvedTxn, Question, Verdict, VerifyError,
+    Expected, ExpectedValue, NoTxnError, NotProvenError, OutdatedError, ProvedChange,
+    ProvedHistory, ProvedOperation, ProvedTxn, Question, RequiredConsent, Verdict, VerifyError,
 };
 
 /// Verifies the receipts of one cluster. It needs no key, connection or async runtime.
@@ -70,14 +70,8 @@ impl ReceiptVerifier {
     /// The old cluster does not sign its restore, so anyone can write such a file. Get the file
     /// from the organisations that run the cluster, and never from the sender of a receipt.
     pub fn restored_as(mut self, path: impl AsRef<Path>) -> Result<ReceiptVerifier, ConfigError> {
-        let path = path.as_ref();
         let old = self.0.verifier.epoch().cluster();
-        let origin = ClusterFile::load(path)?.origin.filter(|origin| origin.cluster == old);
-        let Some(origin) = origin else {
-            let problem = format!("its cluster was not restored from cluster {}", old.0.short());
-            return Err(wrong(path, format!("{problem}: use the file of the direct successor")));
-        };
-        self.0.kept_by_restore = Some(origin.seq);
+        self.0.kept_by_restore = Some(kept_by_restore(old, path.as_ref())?);
         Ok(self)
     }
 
@@ -87,4 +81,15 @@ impl ReceiptVerifier {
         let now = Span::from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
         quorate_receipt::verify(&self.0, file, question, Timestamp(now.0))
     }
+}
+
+/// The last batch of the cluster `old` that the restored cluster with this file has kept.
+#[doc(hidden)]
+pub fn kept_by_restore(old: ClusterId, path: &Path) -> Result<Seq, ConfigError> {
+    let origin = ClusterFile::load(path)?.origin.filter(|origin| origin.cluster == old);
+    let Some(origin) = origin else {
+        let problem = format!("its cluster was not restored from cluster {}", old.0.short());
+        return Err(wrong(path, format!("{problem}: use the file of the direct successor")));
+    };
+    Ok(origin.seq)
 }

@@ -112,7 +112,7 @@ fn receipt_of_a_read_proves_the_latest_value() {
         expect_exit(&cluster.layout, code, &format!("{line} {options}"))
     };
     assert!(verify(0, "--question state --value 99 --max-age 1d").contains("held \"99\" at 2"));
-    verify(4, "--question state --value 42");
+    verify(4, "--question state --value 42 --max-age 1d");
     assert!(verify(4, "--question change --value 99").contains("is for a get"));
     assert!(verify(4, "--question state --value 99 --max-age 1us").contains("was made at"));
 }
@@ -126,7 +126,7 @@ fn command_exits_with_0_only_for_what_is_asked() {
     for (code, arguments) in [
         (0, "written --question change --key invoice --value paid"),
         (4, "written --question change --key invoice --value void"),
-        (4, "written --question state --key invoice --value paid"),
+        (4, "written --question state --key invoice --value paid --max-age 1d"),
         (4, "written --question refusal"),
         (2, "written --question change --key invoice"),
         (2, "written --question change --value paid"),

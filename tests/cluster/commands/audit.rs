@@ -246,11 +246,12 @@ fn gaps_and_the_end_are_reported() {
     assert_eq!(report["missing_batches"], json!([stretch(11, 16)]));
     assert_eq!(report["batches_certified_by_checkpoints"], json!([stretch(1, 8), stretch(17, 24)]));
     assert_eq!(report["batches_only_committed"], json!([stretch(9, 10), stretch(25, 25)]));
-    auditor.text(0, "ledger verify gap --require-from 17 --require-through 25");
+    auditor.text(0, "ledger verify gap --require-from 17");
     assert!(auditor.text(4, "ledger verify gap --require-from 16").contains("11 to 16"));
-    assert!(auditor.text(4, "ledger verify gap --require-through 26").contains("ends at batch 25"));
     assert!(auditor.text(4, "ledger verify gap --require-from 26").contains("ends at batch 25"));
-    assert!(auditor.text(4, "ledger verify gap --require-through 12").contains("11 to 16"));
+    let list = "ledger verify gap --prefix k0 --max-age 36500d";
+    assert!(auditor.text(0, list).starts_with("The list \"k0\" had 1 key at "));
+    assert!(auditor.text(4, &format!("{list} --consent-of admin-0")).contains("11 to 16"));
 
     // The state after the gap does not confirm the batches before it.
     let entries = auditor.json(0, "ledger show gap --key k0 --from-seq 10");
@@ -275,8 +276,8 @@ fn empty_or_short_ledger_does_not_show_that_nothing_happened() {
     for command in ["ledger verify", "ledger show --key k0"] {
         assert!(auditor.text(4, &format!("{command} empty")).contains("is empty"));
         auditor.text(0, &format!("{command} empty --allow-empty"));
-        auditor.text(0, &format!("{command} short --require-from 1 --require-through 3"));
-        let refusal = auditor.text(4, &format!("{command} short --require-through 4"));
+        auditor.text(0, &format!("{command} short --require-from 3"));
+        let refusal = auditor.text(4, &format!("{command} short --require-from 4"));
         assert!(refusal.contains("ends at batch 3"));
     }
 }

@@ -483,10 +483,10 @@ async fn proof_of_a_consent_outlasts_its_request_its_value_and_its_cluster() {
         proposer.withdraw(propose("0").await).await.expect("withdrawn");
     }
     old.expect(1, &format!("consent show {number}"));
-    prove_fee(&old, 0, "state");
+    prove_fee(&old, 0, "state --max-age 1d");
 
     bolt.approve(propose("130").await).await.expect("executed");
-    assert!(prove_fee(&old, 4, "state").contains("NOT in the state"));
+    assert!(prove_fee(&old, 4, "state --max-age 1d").contains("NOT in the state"));
     proposer.compact(write(&proposer, 0..2).await).await.expect("a quorum");
     govern("member remove 4 --force");
     until("the members have changed", async || status_of(&old, 0).await.epoch > 0).await;

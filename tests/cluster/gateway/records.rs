@@ -419,7 +419,7 @@ fn gateway_verifies_what_its_caller_asks() {
         ("consent", json!(null), 400, "is null"),
         ("party", json!("admin-0"), 200, "was set to"),
         ("max_age_ms", json!(1000), 400, "cannot check a maximum age"),
-        ("question", json!("state"), 400, "this question needs"),
+        ("question", json!("state"), 400, "needs a maximum age"),
         ("question", json!(""), 400, "choose a question"),
         ("expect_key", json!(base64("a")), 400, "`question`, `key`"),
         ("cluster_id", json!(null), 400, "is null"),

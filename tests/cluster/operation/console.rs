@@ -230,7 +230,8 @@ fn check_data(console: &Console) {
 
 fn check_receipt(console: &Console) {
     let mut receipt = console.expect(200, &format!("/api/receipt?key={}", hex(b"plain"))).body;
-    let expected = format!("question=state&key={}&value={}", hex(b"plain"), hex(b"value"));
+    let expected =
+        format!("question=state&max_age=1d&key={}&value={}", hex(b"plain"), hex(b"value"));
     let valid = console.call(&format!("POST /api/verify?{expected}"), &receipt).json();
     assert_eq!(valid["is_valid"], true, "{valid}");
     let value = receipt
@@ -254,7 +255,7 @@ fn receipt_is_valid_only_for_what_is_asked() {
         ("written", "?question=change&key=61&value=31", true),
         ("written", "?question=change&key=61&value=32", false),
         ("written", "?question=change&key=61&value=31&consent=admin-0", false),
-        ("written", "?question=state&key=61&value=31", false),
+        ("written", "?question=state&max_age=1d&key=61&value=31", false),
         ("refused", "?question=operation", false),
         ("refused", "?question=change&key=61&value=32", false),
         ("refused", "?question=refusal", true),

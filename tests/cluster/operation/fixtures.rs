@@ -203,7 +203,8 @@ fn receipt_of_a_history_still_verifies() {
     with_fixtures(KEY_HISTORY, |directory, expected| {
         let id = expected["ledger"]["cluster"].as_str().expect("text");
         let cluster = format!("--cluster cluster.toml --cluster-id {id}");
-        let claim = "--question state --key deal/fee --value 100 --consent-of admin-0";
+        let claim =
+            "--question state --key deal/fee --value 100 --consent-of admin-0 --max-age 36500d";
         run(directory, &format!("receipt verify receipt-of-history {cluster} {claim}"));
     });
 }
@@ -218,7 +219,10 @@ fn signed_files_still_verify() {
             ("receipt verify receipt --question change --key invoice --value paid", "paid"),
             ("receipt verify receipt-of-consent --question operation", "status: executed"),
             ("receipt verify receipt-of-refusal --question refusal", "refused"),
-            ("receipt verify receipt-of-read --question state --key invoice --value paid", "paid"),
+            (
+                "receipt verify receipt-of-read --question state --key invoice --max-age 36500d",
+                "paid",
+            ),
             ("evidence verify evidence", "replica-3"),
         ] {
             let output =

@@ -131,6 +131,7 @@ describe('the console of a demo', () => {
     const choose = () => verifier.locator('input[type=file]').setInputFiles({ name: 'limit.receipt', mimeType: 'application/octet-stream', buffer: receipt });
     await field('Question').selectOption('history');
     await field('Key').fill('bolt/payments/daily-limit');
+    await verifier.getByLabel('Maximum age').fill('1d');
     await choose();
     await verifier.getByText('The whole history of the key "bolt/payments/daily-limit"').waitFor();
     await checkLayout(page, 'data');
@@ -141,9 +142,8 @@ describe('the console of a demo', () => {
     await verifier.getByText('Not proven.').waitFor();
     await verifier.getByText('NOT in the state that you asked about').waitFor();
 
-    await field('Value').fill('9000');
+    await field('Value').fill('');
     await field('Party (optional)').fill('acme');
-    await verifier.getByLabel('Maximum age').fill('1d');
     await choose();
     await verifier.getByText('held "9000" at').waitFor();
 

@@ -59,7 +59,8 @@ def test_history_items_and_events_tell_who_wrote(quorate):
     # acme has only read the history.
     assert (verdict.party, verdict.consent) == ("bolt", ["acme", "bolt"])
     with pytest.raises(qc.NotProvenError):
-        quorate.verify(history.receipt, Question.state("deals/fee", "120"))
+        quorate.verify(history.receipt, Question.state("deals/fee", "120", max_age=3600))
+    assert not quorate.verify(history.receipt, Question.state("deals/fee", max_age=3600)).exists
     with pytest.raises(ImportError, match="Question.state"):
         from quorate_client import Expect  # noqa: F401
 
@@ -163,7 +164,7 @@ def test_consent_and_refusals_have_receipts(quorate):
         quorate.verify(refusal.value.receipt, Question.change("acme/price", "0"))
 
     quorate.govern("policy", "set", "deals/", "consent", "--parties", "acme,bolt")
-    quorate.verify(acme.get_with_receipt("deals/fee").receipt, Question.state("deals/fee", None))
+    quorate.verify(acme.get_with_receipt("deals/fee").receipt, Question.state("deals/fee", None, max_age=3600))
     bolt.withdraw(acme.request_change({"deals/fee": "900"}).number)
     proposed = acme.request_change({"deals/fee": "120"}, replaces={"deals/fee": 0}, receipt=True)
     waiting = next(bolt.watch_change_requests())

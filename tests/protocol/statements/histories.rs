@@ -4,6 +4,7 @@
 //! contradicts, and must prove what is true if it shows the change.
 
 use crate::receipts::Store;
+use crate::support::ANY_AGE;
 use crate::support::{Cluster, ask, client_key};
 use quorate_core::name::Name;
 use quorate_core::random::Random;
@@ -13,7 +14,7 @@ use quorate_kv::{
     ChangeCause, ConsentOperation, Edit, HistoryPage, HistoryQuery, KeyValue, KvOperation,
     KvOutcome, KvResult, MAX_SHOWN_VALUE_BYTES, StoreSummary,
 };
-use quorate_receipt::{ExpectedValue, ProvedOperation, Question, authenticate};
+use quorate_receipt::{Expected, ExpectedValue, ProvedOperation, Question, authenticate};
 use quorate_state::{
     Base, ClientRecord, Moment, Owner, Policy, Protection, RawSnapshot, RequestLimits, State,
 };
@@ -42,7 +43,7 @@ struct Claim {
 impl Claim {
     fn expected(&self, key: &str) -> ExpectedValue {
         let mut expected = ExpectedValue::absent(key).with_consent(self.consent.clone());
-        expected.value = self.value.clone();
+        expected.value = self.value.clone().map_or(Expected::Absent, Expected::Value);
         expected.party = self.party.clone();
         expected
     }
@@ -52,7 +53,7 @@ impl Claim {
         let expected = self.expected(key);
         let question = match self.revision {
             Some(_) => Question::Change { expected, revision: self.revision },
-            None => Question::State { expected, max_age: None },
+            None => Question::State { expected, max_age: ANY_AGE },
         };
         ask(receipt, &question).ok().map(|verdict| verdict.sentence().to_owned())
     }
@@ -248,7 +249,7 @@ impl Run {
     /// The question for the history passes only for a page that leaves nothing out.
     fn check_whole_history(&self, receipt: &ProvedOperation, is_only_page: bool) {
         let ask_about =
-            |key: &str| ask(receipt, &Question::History { key: key.into(), max_age: None });
+            |key: &str| ask(receipt, &Question::History { key: key.into(), max_age: ANY_AGE });
         assert!(ask_about(OTHER_KEY).is_err());
         assert_eq!(ask_about(KEY).is_ok(), is_only_page);
         if ask_about(KEY).is_ok_and(|verdict| verdict.sentence().contains("whole history")) {

@@ -1,7 +1,7 @@
 //! A genuine receipt answers a question only if the store really did, or held, what was asked.
 
 use crate::receipts::Store;
-use crate::support::{Cluster, ask, ask_at, client_key};
+use crate::support::{ANY_AGE, Cluster, ask, ask_at, client_key};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_core::wire::{self, List};
@@ -14,9 +14,10 @@ use quorate_message::{
     Command, CommandRefusal, CommandResult, ProposalStanding, ProposalStatus, Response,
 };
 use quorate_receipt::NotProvenError::{
-    self, InFuture, NoSuchChange, OtherKey, OtherKind, OtherParty, OtherState, TooOld,
-    UnknownEnding, UnknownParty,
+    self, NoSuchChange, OtherKey, OtherKind, OtherParty, OtherState, Outdated, UnknownEnding,
+    UnknownParty,
 };
+use quorate_receipt::OutdatedError::{EpochEnded, InFuture, Replaced, TooOld};
 use quorate_receipt::{
     ExpectedValue, ProvedOperation, Question, QuestionKind, QuestionOptions, authenticate,
 };
@@ -30,7 +31,7 @@ fn change(expected: ExpectedValue) -> Question {
 }
 
 fn state(expected: ExpectedValue) -> Question {
-    Question::State { expected, max_age: None }
+    Question::State { expected, max_age: ANY_AGE }
 }
 
 fn written(key: &str, value: &str) -> Question {
@@ -265,17 +266,26 @@ fn get_proves_only_what_its_key_held() {
 #[test]
 fn maximum_age_holds_in_both_directions() {
     let history = execute(&KvOperation::History(HistoryQuery::of("a/2")));
-    let max_age = Some(Duration::from_secs(2));
+    let max_age = Duration::from_secs(2);
     for question in [
         Question::State { expected: ExpectedValue::new("a/2", "open"), max_age },
         Question::History { key: "a/2".into(), max_age },
     ] {
         // The receipt is made at 4 seconds.
         let at = |micros| ask_at(&history, &question, Timestamp(micros)).err();
-        assert!(matches!(at(1_999_999), Some(InFuture { .. })));
+        assert!(matches!(at(1_999_999), Some(Outdated(InFuture { .. }))));
         assert_eq!(at(2_000_000), None);
         assert_eq!(at(6_000_000), None);
-        assert!(matches!(at(6_000_001), Some(TooOld { .. })));
+        assert!(matches!(at(6_000_001), Some(Outdated(TooOld { .. }))));
+
+        // Whoever has the keys of an ended epoch can sign any time.
+        let mut old = history.clone();
+        old.epoch_end = Some(Seq(1_000));
+        let objection = |receipt| ask_at(receipt, &question, Timestamp(4_000_000)).err();
+        assert_eq!(objection(&old), Some(Outdated(EpochEnded)));
+        let mut replaced = history.clone();
+        replaced.is_cluster_replaced = true;
+        assert_eq!(objection(&replaced), Some(Outdated(Replaced)));
     }
 }
 
@@ -371,13 +381,14 @@ fn sentence_tells_look_alike_keys_apart_and_has_one_line() {
 fn each_combination_of_options_is_refused_or_has_its_own_meaning() {
     let mut accepted = Vec::new();
     for kind in QuestionKind::ALL {
-        for options in 0..1 << 7 {
+        for options in 0..1 << 8 {
             let has = |option: u8| options & (1 << option) != 0;
             let options = QuestionOptions {
                 key: has(0).then(|| "b".into()),
                 value: has(1).then(|| "1".into()),
                 is_absent: has(2),
-                consent: has(3).then(|| vec![name("bolt")]),
+                consent: has(3).then(|| vec![name("bolt"), name("cora")]),
+                needed: has(7).then_some(1),
                 party: has(4).then(|| name("acme")),
                 revision: has(5).then_some(7),
                 max_age: has(6).then_some(Duration::from_secs(1)),
@@ -388,6 +399,6 @@ fn each_combination_of_options_is_refused_or_has_its_own_meaning() {
             }
         }
     }
-    // State and change have 16 forms each, a history 2, a refusal 2, an operation 1.
-    assert_eq!(accepted.len(), 37);
+    // A state has 18 forms, a change 24, a history 1, a refusal 2, an operation 1.
+    assert_eq!(accepted.len(), 46);
 }

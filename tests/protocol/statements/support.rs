@@ -95,6 +95,9 @@ impl Cluster {
     }
 }
 
+/// [`ask`] needs no more than this.
+pub const ANY_AGE: std::time::Duration = std::time::Duration::ZERO;
+
 /// Asks a question of a genuine receipt, at the moment when it was made.
 pub fn ask(receipt: &ProvedOperation, question: &Question) -> Result<Verdict, NotProvenError> {
     ask_at(receipt, question, receipt.time)

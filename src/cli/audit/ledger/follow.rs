@@ -44,7 +44,8 @@ pub struct Follow {
     /// The directory of the ledger
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Stop once the ledger has every write that was acknowledged before the command began
+    /// Stop once the ledger has every write that was acknowledged before the command began. Its last
+    /// batch then has the present time, even in an idle cluster
     #[arg(long)]
     once: bool,
     /// If the replicas no longer have the next batch, continue from their current state, which

@@ -41,7 +41,7 @@ impl Command {
     ) -> Result<(), Failure> {
         match self {
             Command::Follow(command) => command.run(globals, service),
-            Command::Verify(command) => command.run(globals, service),
+            Command::Verify(command) => command.run(globals, service, encoding),
             Command::Show(command) => command.run(globals, service, encoding),
             Command::Compare(command) => command.run(globals, service),
         }

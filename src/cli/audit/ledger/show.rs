@@ -5,10 +5,10 @@ use super::requirements::RequirementArgs;
 use crate::Failure;
 use crate::audit::offline::{OfflineArgs, decode_state, progress_bar};
 use crate::globals::Globals;
-use crate::output::{Output, Reader, json_in_ascii, print, print_to_reader};
+use crate::output::{Output, Reader, json_in_ascii, now, print, print_to_reader};
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_admin::audit::{Search, Totals, ledger_header};
+use quorate_admin::audit::{Search, Totals, ledger_header, signed};
 use quorate_ledger::LedgerAudit;
 use quorate_receipt::Encoding;
 use quorate_state::RawService;
@@ -37,7 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
   quorate ledger show audit --follow -o json --config client.toml
 
 With -o json, prints one object per line, with the whole operation, its signing key and its result.
-Exits with 4 if verification fails, or if the ledger is empty or lacks required batches.")]
+Exits with 4 if verification fails, or if the ledger does not meet your requirements, even if
+the reader of the output has stopped.")]
 pub struct Show {
     /// The directory of the ledger
     directory: PathBuf,
@@ -69,6 +70,9 @@ impl Show {
         encoding: Encoding,
     ) -> Result<(), Failure> {
         let genesis = self.offline.genesis(globals)?;
+        let mut requirements = self.requirements.to_requirements(globals, genesis.cluster())?;
+        // A reader that waits for more may begin with an empty ledger.
+        requirements.allow_empty |= self.follow;
         let mut audit = LedgerAudit::ledger(&self.directory, genesis, Arc::clone(&service))?;
         let filter = self.filter.to_filter();
         let output = globals.output();
@@ -77,21 +81,27 @@ impl Show {
             print(&ledger_header())?;
         }
         let bar = progress_bar(audit.total_bytes());
-        let mut printer = Printer { search, totals: Totals::default(), output, bar };
-        if printer.catch_up(&mut audit)? == Reader::Closed {
-            return Ok(());
-        }
+        let mut printer =
+            Printer { search, totals: Totals::default(), output, bar, reader: Reader::Open };
+        printer.catch_up(&mut audit)?;
         printer.bar.finish_and_clear();
-        let report = printer.totals.report(&audit, &*service)?;
-        self.requirements.of_reader(self.follow).check(&audit)?;
+        let report = printer.totals.report(&audit, &*service, &requirements)?;
+        let report = signed(report, &audit, &requirements);
+        requirements.check(&audit, now())?;
+        let last_match = printer.search.last_match();
+        requirements.require_kept(last_match.unwrap_or_default())?;
         if !self.follow {
             filter.require_known_client(audit.executor()?.state())?;
+            if last_match.is_none() {
+                note!("quorate: no operation in the ledger matches");
+            }
             return output.print(&format!("\n{report}"), &report);
         }
-        let mut reader = output.stream(&format!("\n{report}\n"), &report)?;
-        while reader == Reader::Open {
+        printer.reader = output.stream(&format!("\n{report}\n"), &report)?;
+        while printer.reader == Reader::Open {
             std::thread::sleep(POLL_INTERVAL);
-            reader = printer.catch_up(&mut audit)?;
+            printer.catch_up(&mut audit)?;
+            requirements.require_kept(printer.search.last_match().unwrap_or_default())?;
         }
         Ok(())
     }
@@ -102,11 +112,13 @@ struct Printer<'a> {
     totals: Totals,
     output: Output,
     bar: ProgressBar,
+    reader: Reader,
 }
 
 impl Printer<'_> {
-    /// Prints the entries up to the current end of the ledger.
-    fn catch_up(&mut self, audit: &mut LedgerAudit) -> Result<Reader, Failure> {
+    /// Prints the entries up to the current end of the ledger. It verifies them all even if nobody
+    /// reads them any more, because the exit code must tell whether those that were read are true.
+    fn catch_up(&mut self, audit: &mut LedgerAudit) -> Result<(), Failure> {
         let incomplete = |error| {
             let Failure { exit, message, .. } = Failure::from(error);
             Failure::new(exit, format!("{message}; the output is incomplete"))
@@ -115,16 +127,19 @@ impl Printer<'_> {
             self.bar.set_position(audit.bytes_read());
             self.totals.count(&event);
             self.search.add(&event, audit)?;
-            if self.print_released()? == Reader::Closed {
-                return Ok(Reader::Closed);
-            }
+            self.print_released()?;
         }
         self.search.release_unconfirmed();
         self.print_released()
     }
 
-    fn print_released(&mut self) -> Result<Reader, Failure> {
-        let flush = |text: String| self.bar.suspend(|| print_to_reader(&text));
+    fn print_released(&mut self) -> Result<(), Failure> {
+        let mut flush = |text: String| {
+            if self.reader == Reader::Open && !text.is_empty() {
+                self.reader = self.bar.suspend(|| print_to_reader(&text))?;
+            }
+            Ok(())
+        };
         let mut text = String::new();
         let entries: &mut dyn Iterator<Item = String> = match self.output {
             Output::Table => &mut self.search.drain_lines(),
@@ -132,10 +147,10 @@ impl Printer<'_> {
         };
         for entry in entries {
             text += &entry;
-            if text.len() > MAX_TEXT_BYTES && flush(std::mem::take(&mut text))? == Reader::Closed {
-                return Ok(Reader::Closed);
+            if text.len() > MAX_TEXT_BYTES {
+                flush(std::mem::take(&mut text))?;
             }
         }
-        if text.is_empty() { Ok(Reader::Open) } else { flush(text) }
+        flush(text)
     }
 }

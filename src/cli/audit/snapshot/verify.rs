@@ -4,7 +4,7 @@ use crate::Failure;
 use crate::audit::offline::{OfflineArgs, verify_all};
 use crate::globals::Globals;
 use clap::Args;
-use quorate_admin::audit::Requirements;
+use quorate_admin::audit::{Requirements, signed};
 use quorate_core::types::Seq;
 use quorate_ledger::LedgerAudit;
 use quorate_state::RawService;
@@ -43,9 +43,12 @@ impl Verify {
             self.offline.genesis(globals)?,
             Arc::clone(&service),
         )?;
-        let report = verify_all(&mut audit, &*service)?;
+        let totals = verify_all(&mut audit, None)?;
         let through = self.require_through.map(Seq);
-        Requirements { from: None, through, allow_empty: self.allow_empty }.check(&audit)?;
-        globals.output().show(&report)
+        let requirements =
+            Requirements { through, allow_empty: self.allow_empty, ..Requirements::default() };
+        let report = totals.report(&audit, &*service, &requirements)?;
+        requirements.check(&audit, crate::output::now())?;
+        globals.output().show(&signed(report, &audit, &requirements))
     }
 }

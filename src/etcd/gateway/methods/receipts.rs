@@ -56,6 +56,8 @@ struct ToVerify {
     #[serde(default, deserialize_with = "not_null")]
     party: Option<String>,
     #[serde(default, deserialize_with = "not_null")]
+    needed: Option<usize>,
+    #[serde(default, deserialize_with = "not_null")]
     revision: Option<u64>,
     #[serde(default, deserialize_with = "not_null")]
     max_age_ms: Option<u64>,
@@ -223,6 +225,7 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
         value: request.value.map(|value| value.0),
         is_absent: request.absent,
         consent: request.consent.as_deref().map(parse_parties).transpose()?,
+        needed: request.needed,
         party: request.party.map(|party| party.parse()).transpose().map_err(invalid)?,
         revision: request.revision,
         max_age: request.max_age_ms.map(Duration::from_millis),

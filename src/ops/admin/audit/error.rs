@@ -3,7 +3,7 @@
 use quorate_core::panic_guard::Panicked;
 use quorate_core::types::Seq;
 use quorate_ledger::FileError;
-use quorate_receipt::VerifyError;
+use quorate_receipt::{OutdatedError, RequiredConsent, VerifyError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {
@@ -32,6 +32,19 @@ pub enum AuditError {
          removed; use another copy"
     )]
     EndsEarly { input: &'static str, reached: Seq, required: Seq },
+    #[error("NOT proven: the ledger {0}")]
+    Outdated(#[from] OutdatedError),
+    #[error(
+        "a restore has UNDONE the batches after number {kept}, and this shows some of them: ask for a \
+         ledger of the restored cluster"
+    )]
+    Undone { kept: Seq },
+    #[error(
+        "NOT proven: these changes under {prefix} were made WITHOUT the consent of {consent}:\n{table}"
+    )]
+    WithoutConsent { prefix: String, consent: RequiredConsent, table: String },
+    #[error("the ledger is valid, but shows no key that begins with {0}: check the prefix")]
+    UnknownPrefix(String),
     #[error("no client was named {0:?} by the end of the ledger: see 'quorate client list'")]
     UnknownClient(String),
     #[error(

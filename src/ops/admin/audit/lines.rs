@@ -9,8 +9,8 @@ use quorate_core::hex::hex;
 use quorate_core::types::{ClientId, Digest, Seq};
 use quorate_core::wire::Blob;
 use quorate_kv::{
-    ChangeAuthor, ChangeCause, KvOperation, KvOutcome, KvResult, LeaseId, MAX_SHOWN_VALUE_BYTES,
-    RecordedChange, RecordedValue, events_of,
+    ChangeAuthor, ChangeCause, Event, KvOperation, KvOutcome, KvResult, LeaseId,
+    MAX_SHOWN_VALUE_BYTES, RecordedChange, RecordedValue, events_of,
 };
 use quorate_ledger::ExecutedOperation;
 use quorate_message::{Approvers, ChangeRecord};
@@ -87,9 +87,8 @@ pub(super) struct OperationLines<'a> {
 
 impl OperationLines<'_> {
     pub(super) fn text(&self) -> String {
-        let cause = cause_of(self.executed);
         let of_keys = match self.encoding {
-            Encoding::Store => self.of_store_keys(&cause),
+            Encoding::Store => self.of_store_keys(),
             Encoding::Bytes => self.of_raw_keys(),
         };
         let needs_own_line = of_keys.is_empty() || self.encoding == Encoding::Bytes;
@@ -112,24 +111,17 @@ impl OperationLines<'_> {
         self.authors.by_client.get(client)
     }
 
-    fn of_store_keys(&self, cause: &ChangeCause) -> Vec<String> {
-        let events = events_of(&self.executed.cause, &self.executed.writes);
-        let lines = events.iter().filter(|event| self.is_shown(&event.key)).map(|event| {
-            let change = RecordedChange {
-                revision: event.revision,
-                time: Some(self.executed.time),
-                author: event.writer.and_then(|id| self.authors.by_client.get(&id).cloned()),
-                cause: cause.clone(),
-                value: event.item.as_ref().map(|item| recorded(&item.value)),
-                is_restored: false,
-            };
-            let line = change_line(&change, Some(&event.key));
-            // The key's deletion will not name the client that has attached it.
-            match event.item.as_ref().map(|item| item.lease) {
-                None | Some(LeaseId::NONE) => line,
-                Some(lease) => format!("{}  (lease {lease})\n", line.trim_end()),
-            }
-        });
+    fn of_store_keys(&self) -> Vec<String> {
+        let changes = changes_by(self.executed, self.authors);
+        let lines =
+            changes.filter(|(event, _)| self.is_shown(&event.key)).map(|(event, change)| {
+                let line = change_line(&change, Some(&event.key));
+                // The key's deletion will not name the client that has attached it.
+                match event.item.as_ref().map(|item| item.lease) {
+                    None | Some(LeaseId::NONE) => line,
+                    Some(lease) => format!("{}  (lease {lease})\n", line.trim_end()),
+                }
+            });
         lines.collect()
     }
 
@@ -173,6 +165,25 @@ impl OperationLines<'_> {
     }
 }
 
+/// The changes of the store's keys by an operation, each also as a line of its key's history.
+pub(super) fn changes_by(
+    executed: &ExecutedOperation,
+    authors: &Authors,
+) -> impl Iterator<Item = (Event, RecordedChange)> {
+    let cause = cause_of(executed);
+    events_of(&executed.cause, &executed.writes).into_iter().map(move |event| {
+        let change = RecordedChange {
+            revision: event.revision,
+            time: Some(executed.time),
+            author: event.writer.and_then(|id| authors.by_client.get(&id).cloned()),
+            cause: cause.clone(),
+            value: event.item.as_ref().map(|item| recorded(&item.value)),
+            is_restored: false,
+        };
+        (event, change)
+    })
+}
+
 /// How the store's keys came to change. Unlike the store, a ledger knows that in every version.
 fn cause_of(executed: &ExecutedOperation) -> ChangeCause {
     let StepCause::Request { operation, result, .. } = &executed.cause else {
@@ -194,7 +205,7 @@ fn cause_of(executed: &ExecutedOperation) -> ChangeCause {
     }
 }
 
-fn recorded(value: &Blob) -> RecordedValue {
+pub(super) fn recorded(value: &Blob) -> RecordedValue {
     RecordedValue {
         digest: Digest::of(value),
         size: value.len() as u64,

@@ -36,6 +36,7 @@ pub struct Search<'a> {
     unconfirmed: Option<(Seq, Seq)>,
     released: Vec<Entry>,
     authors: Authors,
+    last_match: Option<Seq>,
 }
 
 enum Entry {
@@ -63,6 +64,7 @@ impl<'a> Search<'a> {
             unconfirmed: None,
             released,
             authors: Authors::default(),
+            last_match: None,
         }
     }
 
@@ -81,6 +83,11 @@ impl<'a> Search<'a> {
             self.release_unconfirmed();
         }
         Ok(())
+    }
+
+    /// The batch of the latest operation that has matched.
+    pub fn last_match(&self) -> Option<Seq> {
+        self.last_match
     }
 
     /// Stops waiting for the next checkpoint, for example at the end of the ledger.
@@ -127,6 +134,7 @@ impl<'a> Search<'a> {
             if self.filter.matches(operation, &clients.subjects_of(operation))
                 && self.filter.keys.as_ref().is_none_or(changes)
             {
+                self.last_match = Some(operation.seq);
                 let revoked = clients.revoked_by(operation);
                 self.held_bytes += memory_of(operation, &revoked);
                 self.held.push_back((operation.clone(), revoked));

@@ -1,6 +1,6 @@
 //! What a snapshot or ledger proves as a whole, and what it does not.
 
-use super::AuditError;
+use super::{AuditError, Requirements};
 use quorate_core::panic_guard::catch_panic;
 use quorate_core::types::{Seq, Timestamp};
 use quorate_ledger::format::LedgerFileKind;
@@ -38,11 +38,12 @@ impl Totals {
         expected.find(|(expected, found)| expected != *found).map(|(expected, _)| expected)
     }
 
-    /// The report on an input that was read to its end.
+    /// The report on an input that was read to its end. [`signed`] completes it.
     pub fn report(
         &self,
         audit: &LedgerAudit,
         service: &dyn RawService,
+        requirements: &Requirements,
     ) -> Result<Report, AuditError> {
         let executor = audit.executor()?;
         let replay = audit.replay();
@@ -77,9 +78,11 @@ impl Totals {
                 let gaps = "Nothing is known about the operations in the missing batches.";
                 let missing = fields! { missing_batches: stretches(audit, BatchStatus::Missing) };
                 let gaps = fields! {}.and_if(coverage.gaps().next().is_some(), fields! { gaps });
-                let not_proven = gaps.and(not_proven).and(fields! { end });
+                let not_proven =
+                    gaps.and(not_proven).and_if(requirements.max_age.is_none(), fields! { end });
                 Report::new("ledger", proven.and(missing).and(computed), not_proven)
                     .with_verdict(describe_extent(audit, agreed.time))
+                    .brief()
             }
             kind @ (LedgerFileKind::Snapshot | LedgerFileKind::Disk) => {
                 let state = coverage.gaps().next_back().map(|gap| gap.last);
@@ -105,9 +108,16 @@ impl Totals {
                 Report::new("snapshot", proven, not_proven)
             }
         };
-        let epoch = replay.verifier().epoch();
-        Ok(report.signed_by_quorum(epoch.proven_end(), epoch.genesis().origin.is_some()))
+        Ok(report.replaced_by_restore(requirements.kept_by_restore.is_some()))
     }
+}
+
+/// Adds what the signatures in an input leave open.
+pub fn signed(report: Report, audit: &LedgerAudit, requirements: &Requirements) -> Report {
+    let epoch = audit.replay().verifier().epoch();
+    // No epoch proof ends the last epoch of a cluster that was restored.
+    let epoch_end = epoch.proven_end().or(requirements.kept_by_restore);
+    report.signed_by_quorum(epoch_end, epoch.genesis().origin.is_some())
 }
 
 /// The keeper of a ledger can leave batches out, so the verdict says which ones are there.

@@ -205,8 +205,8 @@ function keyFacts(key, { item, history }, download) {
 
 /** The questions that a receipt can answer, each with the fields that it takes. */
 const QUESTIONS = {
-  state: ['What did a key hold recently, and who agreed?', 'key', 'value', 'absent', 'consent', 'party', 'max_age'],
-  change: ['Was a change made at some time?', 'key', 'value', 'absent', 'consent', 'party', 'revision'],
+  state: ['What did a key hold recently, and who agreed?', 'key', 'value', 'absent', 'consent', 'needed', 'party', 'max_age'],
+  change: ['Was a change made at some time?', 'key', 'value', 'absent', 'consent', 'needed', 'party', 'revision'],
   history: ['What is the history of a key?', 'key', 'max_age'],
   refusal: ['Was an operation refused?', 'party'],
   operation: ['Is this receipt or evidence genuine?'],
@@ -216,8 +216,9 @@ const FIELDS = {
   key: { label: 'Key', encode: toHex },
   value: { label: 'Value', encode: toHex },
   consent: { label: 'Consent of, e.g. acme,bolt (optional)' },
+  needed: { label: 'How many of them are enough (optional)' },
   party: { label: 'Party (optional)' },
-  max_age: { label: 'Maximum age, e.g. 10m (optional)' },
+  max_age: { label: 'Maximum age, e.g. 90s' },
   revision: { label: 'Revision (optional)', encode: (text) => text.replace(/(?<=\d),(?=\d{3})/g, '') },
 };
 
@@ -239,8 +240,8 @@ function questionForm(oninput) {
     const parameters = new URLSearchParams({ question: choice.value });
     for (const name of chosenFields()) {
       const text = inputs[name]?.value ?? '';
-      // A key can hold the empty value.
-      const isGiven = text !== '' || (name === 'value' && !absent.checked);
+      // A change can write the empty value. For a state, the verdict tells the value.
+      const isGiven = text !== '' || (name === 'value' && choice.value === 'change' && !absent.checked);
       if (isGiven) parameters.set(name, FIELDS[name].encode?.(text) ?? text);
       if (name === 'absent' && absent.checked) parameters.set(name, 'true');
     }

@@ -78,7 +78,8 @@ pub async fn verify_receipts(directory: &Directory) {
     let read = directory.client("0").await.execute_with_receipt(operation).await;
     let receipt = read.expect("a result").receipt.expect("a receipt");
     fs::write(directory.path().join("history.receipt"), receipt.to_bytes()).expect("a new file");
-    let verify = "receipt verify history.receipt --question state --key founded --value yes";
+    let verify =
+        "receipt verify history.receipt --question state --key founded --value yes --max-age 1d";
     run_with_both(directory, verify).await;
 }
 
