@@ -359,10 +359,20 @@ fn rights_in_short(change: &RightsChange<'_>) -> String {
     let is_write = |right: &str| right.split(' ').any(|word| word == "write");
     // An attacker could put harmless rights first, but a right to more keys has a shorter prefix.
     added.sort_by_key(|right| (!is_write(right), right.len()));
-    let removed = change.removed().len();
-    let counts = format!("remove {removed}, add {}", added.len());
-    let line = format!("change the rights of client {}: {counts}", change.client);
-    if added.is_empty() { line } else { truncated(&format!("{line}: {}", added.join(", "))) }
+    let removed = change.removed();
+    let mut line = format!(
+        "change the rights of client {}: remove {}, add {}",
+        change.client,
+        removed.len(),
+        added.len()
+    );
+    if !added.is_empty() {
+        line += &format!(": {}", added.join(", "));
+    }
+    if !removed.is_empty() {
+        line += &format!("; no longer: {}", removed.join(", "));
+    }
+    truncated(&line)
 }
 
 fn truncated(line: &str) -> String {
@@ -465,7 +475,8 @@ mod tests {
             let none = Rights { keys: Default::default(), ..Rights::default() };
             for change in [
                 ClientChange::Add { request: Box::new(request.clone()), rights: rights.clone() },
-                ClientChange::SetRights { name: name(), from: none, to: rights },
+                ClientChange::SetRights { name: name(), from: none.clone(), to: rights.clone() },
+                ClientChange::SetRights { name: name(), from: rights, to: none },
             ] {
                 let proposal = ChangeProposal {
                     id: ProposalId { proposer: Name::numbered("admin", 0_u16), serial: 1 },
