@@ -1178,7 +1178,7 @@ def tell_answer(proven, effects, question, change):
         case "state":
             sentence = tell_state(question, effects, change, at)
         case "change":
-            sentence = tell_change(question, change, effects.history, at, proven.epoch_end)
+            sentence = tell_change(question, change, effects.history, at)
         case "history":
             sentence = tell_history(effects.history, at)
         case "refusal":
@@ -1186,6 +1186,9 @@ def tell_answer(proven, effects, question, change):
         case "operation":
             did = f"read a history of the key {quote(effects.history.key)}" if effects.history else "sent an operation"
             sentence = f"the receipt is genuine: {sender} {did} at {at}{tell_exception(effects)}."
+    if proven.epoch_end is not None:
+        # The keys of an ended epoch can sign any time, so a reader must not rely on those in the answer.
+        sentence += " This is signed with OLD keys, so it says nothing about the present."
     if proven.is_cluster_restored:
         return f"{RESTORED_CLUSTER} {sentence}"
     return sentence[0].upper() + sentence[1:]
@@ -1211,7 +1214,7 @@ def tell_value(question, effects, change):
     return f"{change.value.size} bytes with the SHA-256 {change.value.digest.hex()}" if known is None else quote(known)
 
 
-def tell_change(question, change, history, at, epoch_end):
+def tell_change(question, change, history, at):
     what = "deleted" if question.absent else f"set to {quote(question.value)}"
     when = "an unknown time" if change.time is None else show_second(change.time)
     if history is None:
@@ -1228,9 +1231,6 @@ def tell_change(question, change, history, at, epoch_end):
         fate = f"and still had it at {at}"
     else:
         fate = f"but had been CHANGED again by {at}"
-    # The keys of an ended epoch can sign any time, so they must not speak of the present.
-    if epoch_end is not None and fate.startswith("and "):
-        fate = "but may have changed since"
     return f"the key {quote(question.key)} was {what} at {when} {tell_how(change)}, {fate}."
 
 

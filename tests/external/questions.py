@@ -314,7 +314,7 @@ def check_retired_keys(cluster, seen, old_receipt):
         for answer in ask_all(current, forged, question):
             assert not answer.is_proven and "replaced since" in answer.text, answer
     granted = {"question": "change", "key": "signers/mallory", "value": "yes"}
-    assert ask_all(current, forged, granted)[0].text.endswith("but may have changed since.")
+    assert ask_all(current, forged, granted)[0].text.endswith("says nothing about the present.")
     assert "replaced since" in ask_ledger(NOT_PROVEN, "--prefix signers/ --cluster current.toml")
 
     # An honest sender can always comply.

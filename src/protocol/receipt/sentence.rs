@@ -14,15 +14,20 @@ use quorate_kv::{ChangeCause, RecordedValue};
 /// Longer keys and values are cut. The details of the verdict have all their bytes.
 const MAX_QUOTED_BYTES: usize = 64;
 
+const OLD_KEYS: &str = " This is signed with OLD keys, so it says nothing about the present.";
+
 pub(crate) fn sentence(receipt: &ProvedOperation, answer: &Answer<'_>) -> String {
+    // The keys of an ended epoch can sign any time, so a reader must not rely on those in the answer.
+    let caveat = if receipt.epoch_end.is_some() { OLD_KEYS } else { "" };
+    format!("{}{caveat}", of_answer(receipt, answer))
+}
+
+fn of_answer(receipt: &ProvedOperation, answer: &Answer<'_>) -> String {
     let time = receipt.time.rounded();
     let sender = author(receipt.party.as_ref(), Some(&receipt.client_name));
     match answer {
         Answer::State(key, value, change) => of_state(key, value.as_ref(), change.as_ref(), time),
-        Answer::Change(key, value, change) => {
-            // The keys of an ended epoch can sign any time, so they must not speak of the present.
-            of_change(key, *value, change, receipt.history(), receipt.epoch_end.is_some())
-        }
+        Answer::Change(key, value, change) => of_change(key, *value, change, receipt.history()),
         Answer::History(history) => of_history(history, time),
         Answer::Refusal => format!("The cluster REFUSED an operation of {sender} at {time}."),
         Answer::Operation => {
@@ -62,7 +67,6 @@ fn of_change(
     value: Option<&Blob>,
     change: &ProvedChange,
     history: Option<ProvedHistory>,
-    has_epoch_ended: bool,
 ) -> String {
     let key = quote(key);
     let what = match value {
@@ -71,10 +75,10 @@ fn of_change(
     };
     let when = change.time.map_or("an unknown time".to_owned(), |time| time.rounded().to_string());
     let how = how_it_was_made(change);
-    let fate = history.map(|history| fate_of(change, value.is_none(), &history));
-    let says_unchanged = |fate: &String| fate.starts_with("and ");
-    let fate = fate.filter(|fate| !(has_epoch_ended && says_unchanged(fate)));
-    let fate = fate.as_deref().unwrap_or("but may have changed since");
+    let fate = match history {
+        Some(history) => fate_of(change, value.is_none(), &history),
+        None => "but may have changed since".to_owned(),
+    };
     format!("The key {key} was {what} at {when} {how}, {fate}.")
 }
 
