@@ -83,7 +83,7 @@ fn parties_change_a_record_only_together() {
     let fee = "--question change --key deal/fee --value 100";
     let pending = processes.expect(4, &format!("receipt verify proposed.receipt {fee}"));
     assert_has(&pending, &["change request that was NOT executed"]);
-    let proven = processes.expect(0, &format!("receipt verify deal.receipt {fee}"));
+    let proven = processes.expect(0, &format!("receipt verify deal.receipt {fee} --details"));
     assert_has(
         &proven,
         &["party: \"bolt\"", "status: executed", "party: \"admin-0\"", "value: \"100\""],

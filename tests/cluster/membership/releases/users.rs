@@ -110,8 +110,12 @@ impl<'a> Users<'a> {
         prove(0, format!("put once/{name} first {AS_ACME}"), has("once/", "first")).await;
         prove(1, format!("put once/{name} second {AS_ACME}"), "refusal".into()).await;
 
-        prove(0, format!("get once/{name}"), format!("state --key once/{name} --value first"))
-            .await;
+        prove(
+            0,
+            format!("get once/{name}"),
+            format!("state --key once/{name} --value first --max-age 1d"),
+        )
+        .await;
 
         let line = format!("consent request --put deals/{name} agreed {AS_ACME}");
         let request = directory.run(release.other(), &line).await;
