@@ -341,7 +341,9 @@ class Story:
         echo = self.create_party("echo", max(party.replica for party in self.parties.values()) + 1)
         founding = self.create_party_file(echo)
         self.send_file("echo.party", "echo", "acme")
-        guide = self.guide("members.md", {"acme/12": lambda: self.last_proposal, "--replica 6": f"--replica {echo.replica}"})
+        # The four clients for backups have taken the numbers after the application's.
+        ids = {"--replica 6": f"--replica {echo.replica}", "--client-id 5": "--client-id 9"}
+        guide = self.guide("members.md", {"acme/12": lambda: self.last_proposal}, ids)
         guide.follow("Propose the replacement")
         echo.host.receive(self.admin_file("acme", "config/cluster.toml"), "/etc/quorate")
         guide.follow("Join the cluster")
