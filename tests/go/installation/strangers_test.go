@@ -108,7 +108,8 @@ func TestStrangersStayWithinThePlannedMemory(t *testing.T) {
 			honest := clientv3.Config{Endpoints: []string{"https://" + address}, TLS: ca.client(), Username: "app", Password: password}
 			token := must(connect(t, honest).Authenticate(patient(t), "app", password)).Token
 
-			// The token expires during the first second of the attack.
+			// A connection that shows the token before it has expired is no stranger, and may hold far more.
+			time.Sleep(3 * time.Second)
 			occupy(address, ca.client(), attack(token))
 
 			t.Logf("the gateway has needed %d MiB", peakBytes(cluster)>>20)
