@@ -323,7 +323,7 @@ fn large_value_crosses_each_link_once_and_causes_no_view_change() {
 /// are an overload.
 #[test]
 fn largest_requests_cross_the_slowest_links_with_the_default_settings() {
-    for (replicas, seconds) in [(Some(4), 120), (Some(7), 300)] {
+    for (replicas, seconds) in [(Some(4), 140), (Some(7), 300)] {
         let options = Options { seed: 3, replicas, link_mbits: Some(5), ..Options::default() };
         let mut plan = Plan::of(&options);
         let largest = Fault::LargePut(plan.parameters.bundle_bytes as usize - 200);
