@@ -294,6 +294,10 @@ impl World {
         let operation = match &mut self.bounds.renewed {
             None => {
                 self.bounds.renewed = Some(LeaseTime::new(now));
+                // If a client renewed so long a lease when its end is reported, it would outlast the run.
+                if self.plan.enforces_worst_case {
+                    self.renewed.insert(RENEWED_LEASE.0);
+                }
                 LeaseOperation::Grant(RENEWED_LEASE, self.promises().lease)
             }
             Some(_) if !self.bounds.is_granted => return,

@@ -59,11 +59,13 @@ impl World {
         let clients: Vec<String> = self.clients.iter().map(super::Client::describe).collect();
         format!(
             "not settled at {:?} after {} events; limit after healing: {:?}\n  {}\n  \
-             clients: {clients:?}\n  checkup: {:?}",
+             clients: {clients:?}\n  watches are current: {}; leases remain: {}; checkup: {:?}",
             self.now,
             self.steps,
             self.grace(),
             replicas.join("\n  "),
+            self.are_watches_current(),
+            self.checker.has_leases(),
             self.checkup,
         )
     }
