@@ -67,7 +67,8 @@ impl From<LedgerError> for Failure {
             LedgerError::Client(error) => error.into(),
             LedgerError::Forbidden => Failure::refused(error),
             LedgerError::Gap { .. } => Failure::refused(format!(
-                "{error}. To accept the gap and continue from the current state, pass --allow-gap"
+                "{error}. To continue from the current state, follow into a new directory, or accept a \
+                 gap in this ledger with --allow-gap; see \"Backup behind\" in docs/guides/runbooks.md"
             )),
             LedgerError::Stalled | LedgerError::StateDeleted => Failure::no_quorum(error),
             LedgerError::Directory(error) => error.into(),

@@ -34,6 +34,8 @@ pub enum FileProblem {
     NotAFile,
     #[error("the directory has no ledger: create one with 'quorate ledger follow'")]
     NoSegments,
+    #[error("the directory has several ledgers, {0:?}: add one of these names to the path")]
+    SeveralLedgers(Vec<OsString>),
     #[error("this segment is missing, although later ones exist: restore it from a copy")]
     MissingSegment,
     #[error("{0:?} is not named like a segment, NNNNNNNN.ledger: move it out of the directory")]
@@ -71,9 +73,10 @@ impl FileError {
 
     /// Whether the contents are invalid. Otherwise they could not be read or written.
     pub fn is_invalid(&self) -> bool {
-        use FileProblem::{Format, Io, Locked, NoSegments, NotAFile, Replay};
+        use FileProblem::{Format, Io, Locked, NoSegments, NotAFile, Replay, SeveralLedgers};
         match &self.problem {
-            Io(_) | NotAFile | NoSegments | Locked | Format(FormatError::Version(_)) => false,
+            Io(_) | NotAFile | NoSegments | SeveralLedgers(_) | Locked => false,
+            Format(FormatError::Version(_)) => false,
             Replay(error) => !error.needs_other_release(),
             _ => true,
         }

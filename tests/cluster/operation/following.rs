@@ -233,7 +233,8 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
     let directory = cluster.layout.directory.join("ledger");
     let mut follow = processes.command(&["ledger", "follow"]);
     let mut follower = follow.arg(&directory).stderr(Stdio::null()).spawn().expect("it starts");
-    let bytes = || directory.join("00000000.ledger").metadata().map_or(0, |file| file.len());
+    let segment = || Some(files_in(&directory).first()?.join("00000000.ledger"));
+    let bytes = || segment().and_then(|path| path.metadata().ok()).map_or(0, |file| file.len());
     until("the follower has saved some batches", async || {
         write(&writer, 1).await;
         bytes() > 8_000
@@ -244,7 +245,7 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
     assert!(second.contains("another process"), "{second}");
     File::options()
         .write(true)
-        .open(directory.join("00000000.ledger"))
+        .open(segment().expect("a ledger"))
         .and_then(|file| file.set_len(bytes() - 5))
         .expect("a torn end");
 

@@ -33,9 +33,10 @@ const HEARTBEAT: Duration = Duration::from_secs(60);
 /// client needs the right to read all keys. Be aware that deleted keys and their values remain in
 /// the ledger.
 ///
-/// An existing ledger is verified, and then continued. A new ledger begins with the cluster's first
-/// batch if the replicas still have it, and otherwise with their current state. To record a
-/// restored cluster from its first batch, put base.state beside the cluster file.
+/// An existing ledger is verified, and then continued. A new ledger gets a subdirectory with a
+/// unique name, so that its copies never overwrite those of another ledger. It begins with the
+/// cluster's first batch if the replicas still have it, and otherwise with their current state. To
+/// record a restored cluster from its first batch, put base.state beside the cluster file.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate ledger follow ledger

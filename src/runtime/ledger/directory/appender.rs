@@ -1,14 +1,16 @@
 //! Appends to a ledger, and resumes after a crash.
 
-use super::{DirectoryReader, measure, segment_name};
+use super::{DirectoryReader, PREFIX, locate, segment_name};
 use crate::LedgerRecord;
 use crate::file::{BUFFER_BYTES, FileError, FileProblem};
 use crate::format::{Header, LedgerFileKind, Writer};
 use quorate_core::crypto::ClusterId;
+use quorate_core::types::Timestamp;
 use quorate_os::durable::{self, Access};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The size above which a segment is ended.
 const SEGMENT_BYTES: u64 = 256 << 20;
@@ -25,14 +27,19 @@ pub struct Resume {
 }
 
 impl Resume {
-    /// Locks a ledger. Creates it if the directory does not exist or has no segment.
+    /// Locks a ledger. Begins a new one if the directory does not exist or has none.
     pub fn open(directory: &Path, cluster: ClusterId) -> Result<Resume, FileError> {
-        let lock = lock(directory).map_err(|problem| FileError::new(directory, problem))?;
-        if measure(directory).is_err_and(|error| matches!(error.problem, FileProblem::NoSegments)) {
-            let create = || publish(directory, 0, &mut create_hidden(directory, cluster)?);
-            create().map_err(|error| FileError::new(directory, error))?;
-        }
-        Ok(Resume { lock, reader: DirectoryReader::open(directory, cluster)? })
+        let lock_of = |path: &Path| lock(path).map_err(|problem| FileError::new(path, problem));
+        // This lock keeps two processes from each beginning a ledger.
+        let outer_lock = lock_of(directory)?;
+        let ledger = match locate(directory) {
+            Err(FileError { problem: FileProblem::NoSegments, .. }) => {
+                begin(directory, cluster).map_err(|error| FileError::new(directory, error))?
+            }
+            found => found?,
+        };
+        let lock = if ledger == directory { outer_lock } else { lock_of(&ledger)? };
+        Ok(Resume { lock, reader: DirectoryReader::open(&ledger, cluster)? })
     }
 
     /// The records that the ledger already has.
@@ -154,6 +161,17 @@ impl Appender {
     }
 }
 
+/// Begins a ledger in a subdirectory of its own, and returns its path.
+fn begin(parent: &Path, cluster: ClusterId) -> io::Result<PathBuf> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = Timestamp(now.as_micros().try_into().unwrap_or(u64::MAX));
+    // `scp` and `tar` would misread colons.
+    let directory = parent.join(format!("{PREFIX}{now}").replace(':', "-"));
+    durable::create_dir_all(&directory, Access::Private)?;
+    publish(&directory, 0, &mut create_hidden(&directory, cluster)?)?;
+    Ok(directory)
+}
+
 /// Creates and locks the directory. Only its owner may enter it, because a ledger has all the data.
 fn lock(directory: &Path) -> Result<File, FileProblem> {
     durable::create_dir_all(directory, Access::Private)?;
@@ -197,6 +215,6 @@ mod tests {
         appender.begin_state().expect("a writable disk");
         assert!(appender.with_writer(|_| Err(io::ErrorKind::StorageFull.into())).is_err());
         assert!(appender.sync().is_err());
-        assert!(!directory.path().join(segment_name(1)).exists());
+        assert!(!appender.directory.join(segment_name(1)).exists());
     }
 }

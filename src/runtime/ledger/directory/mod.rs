@@ -1,6 +1,10 @@
 //! A ledger: a directory of segments, `00000000.ledger` and upwards. Their records form one
 //! sequence.
 //!
+//! All ledgers use the same names for their segments, so a copy of one would overwrite a copy of
+//! another. A new ledger therefore gets a subdirectory that is named after the moment at which it
+//! was begun. The parent directory stands for that ledger, as long as it contains no other.
+//!
 //! # Invariants
 //!
 //! - A segment appears atomically, with at least its header, and after the previous one was ended
@@ -27,8 +31,35 @@ use std::path::{Path, PathBuf};
 
 const SUFFIX: &str = ".ledger";
 
+/// How the name of a ledger's own directory begins.
+const PREFIX: &str = "begun-";
+
 fn segment_name(number: u64) -> String {
     format!("{number:08}{SUFFIX}")
+}
+
+/// Finds the ledger that a path stands for: the directory itself if it has segments, and otherwise
+/// its only subdirectory that has any.
+fn locate(directory: &Path) -> Result<PathBuf, FileError> {
+    let is_ledger = |path: &Path| {
+        !measure(path).is_err_and(|error| matches!(error.problem, FileProblem::NoSegments))
+    };
+    if is_ledger(directory) {
+        return Ok(directory.to_owned());
+    }
+    let mut ledgers = Vec::new();
+    for entry in directory.read_dir().map_err(|error| FileError::new(directory, error))? {
+        let entry = entry.map_err(|error| FileError::new(directory, error))?;
+        if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_ledger(&entry.path()) {
+            ledgers.push(entry.file_name());
+        }
+    }
+    ledgers.sort();
+    match &ledgers[..] {
+        [] => Err(FileError::new(directory, FileProblem::NoSegments)),
+        [only] => Ok(directory.join(only)),
+        _ => Err(FileError::new(directory, FileProblem::SeveralLedgers(ledgers))),
+    }
 }
 
 /// The bytes of all segments. Files with other suffixes are ignored.
@@ -73,10 +104,11 @@ pub struct DirectoryReader {
 impl DirectoryReader {
     /// Opens the ledger of this cluster. Fails if a segment is missing.
     pub fn open(directory: &Path, cluster: ClusterId) -> Result<DirectoryReader, FileError> {
-        let total_bytes = measure(directory)?;
+        let directory = locate(directory)?;
+        let total_bytes = measure(&directory)?;
         let path = directory.join(segment_name(0));
         Ok(DirectoryReader {
-            directory: directory.to_owned(),
+            directory,
             number: 0,
             reader: file::open(&path, cluster, true)?,
             path,

@@ -30,6 +30,10 @@ fn count(directory: &Path) -> Result<usize, FileProblem> {
     count.map_err(|error| error.problem)
 }
 
+fn second_segment(directory: &Path) -> PathBuf {
+    locate(directory).expect("a ledger").join("00000001.ledger")
+}
+
 fn cut(path: &Path, bytes: u64) {
     let file = File::options().write(true).open(path).expect("a segment");
     file.set_len(file.metadata().expect("a file").len() - bytes).expect("a writable disk");
@@ -40,7 +44,7 @@ fn reader_follows_across_segments_and_a_torn_frame() {
     let temporary = tempfile::tempdir().expect("a directory");
     let directory = temporary.path();
     append(&mut appender(directory), 4);
-    cut(&directory.join("00000001.ledger"), 3);
+    cut(&second_segment(directory), 3);
     let mut reader = DirectoryReader::open(directory, CLUSTER).expect("a ledger");
     assert_eq!(read_on(&mut reader).ok(), Some(3));
     // The end frame replaces the torn one.
@@ -72,8 +76,39 @@ fn state_appears_as_a_whole_or_not_at_all() {
 fn only_one_appender_gets_the_ledger() {
     let directory = tempfile::tempdir().expect("a directory");
     let _first = appender(directory.path());
-    let second = Resume::open(directory.path(), CLUSTER).err().map(|error| error.problem);
-    assert!(matches!(second, Some(FileProblem::Locked)), "{second:?}");
+    for path in [directory.path().to_owned(), locate(directory.path()).expect("a ledger")] {
+        let second = Resume::open(&path, CLUSTER).err().map(|error| error.problem);
+        assert!(matches!(second, Some(FileProblem::Locked)), "{second:?}");
+    }
+}
+
+#[test]
+fn ledgers_of_two_hosts_fit_into_one_backup() {
+    let backup = tempfile::tempdir().expect("a directory");
+    let mut copies = Vec::new();
+    for records in [5, 1] {
+        let host = tempfile::tempdir().expect("a directory");
+        append(&mut appender(host.path()), records);
+        let ledger = locate(host.path()).expect("a ledger");
+        let copy = backup.path().join(ledger.strip_prefix(host.path()).expect("it is inside"));
+        fs::rename(ledger, &copy).expect("the name is free");
+        copies.push(copy);
+    }
+    assert_eq!(count(&copies[0]).ok(), Some(5));
+    assert_eq!(count(&copies[1]).ok(), Some(1));
+    assert!(matches!(count(backup.path()), Err(FileProblem::SeveralLedgers(_))));
+    assert!(Resume::open(backup.path(), CLUSTER).is_err());
+}
+
+#[test]
+fn ledger_without_a_subdirectory_is_continued_in_place() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    append(&mut appender(temporary.path()), 3);
+    let of_release_0_7 = temporary.path().join("ledger");
+    fs::rename(locate(temporary.path()).expect("a ledger"), &of_release_0_7).expect("moved");
+    append(&mut appender(&of_release_0_7), 2);
+    assert_eq!(count(&of_release_0_7).ok(), Some(5));
+    assert_eq!(locate(&of_release_0_7).ok(), Some(of_release_0_7));
 }
 
 #[test]
@@ -81,7 +116,7 @@ fn missing_cut_or_foreign_segment_is_an_error() {
     let problem = |damage: &dyn Fn(&Path)| {
         let directory = tempfile::tempdir().expect("a directory");
         append(&mut appender(directory.path()), 6);
-        damage(&directory.path().join("00000001.ledger"));
+        damage(&second_segment(directory.path()));
         count(directory.path()).expect_err("a problem")
     };
     let replace = |kind, cluster| {
