@@ -180,6 +180,9 @@ fn verify(globals: &Globals, replica: ReplicaId) -> Result<(), Failure> {
     let survey =
         Survey::new(globals.client_builder()?, STATUS_TIMEOUT).map_err(ConnectError::from)?;
     let (checked, diverged) = globals.with_client(async |client| {
+        if let Some(Err(silence)) = survey.statuses().await.get(&replica) {
+            note!("quorate: {silence}; waiting up to {timeout:?} for it to start");
+        }
         let checked = check_replica(client, &survey, replica, timeout).await;
         Ok((checked, find_diverged(&survey, replica).await))
     })?;
