@@ -11,8 +11,8 @@ use quorate_state::stream::{self, Position, Topic};
 use quorate_state::tree::KeyRange;
 use quorate_state::work::ITEM;
 use quorate_state::{
-    Amendment, Denial, MAX_RESTORED_REVISION, PolicyRefusal, RawContext, RawData, RawService,
-    RawSnapshot,
+    Amendment, Denial, MAX_RESTORED_REVISION, Owner, PolicyRefusal, RawContext, RawData,
+    RawService, RawSnapshot,
 };
 
 /// Bytes of the operation that renews a lease.
@@ -58,6 +58,10 @@ impl RawService for KeyValue {
             ("history_bytes", history_bytes),
             ("leases", leases),
         ]
+    }
+
+    fn party_usage(&self, data: &RawSnapshot<'_>) -> Option<Vec<(Owner, u64)>> {
+        Some(usage::of_parties(data))
     }
 
     fn revision(&self, data: &RawSnapshot<'_>) -> Option<u64> {

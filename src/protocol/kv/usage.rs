@@ -14,6 +14,7 @@ use quorate_state::namespace::key_in;
 use quorate_state::work::ITEM;
 use quorate_state::{KeyRange, Owner, RawContext};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
 const CLIENTS: u8 = 0x06;
 const PARTIES: u8 = 0x0c;
@@ -143,18 +144,27 @@ pub(super) fn add_party_bytes(data: &mut RawData<'_>, owner: Option<&Owner>, add
 
 /// What all clients and parties use.
 pub(super) fn list(snapshot: &RawSnapshot<'_>) -> KvOutcome {
-    let entries = |region| {
-        let all = snapshot.range(&KeyRange::prefix([region])).inspect(|_| snapshot.count(ITEM));
-        all.map(|(key, value)| (&key[1..], value.read()))
-    };
-    let clients = entries(CLIENTS).filter_map(|(key, value)| {
+    let clients = entries(snapshot, CLIENTS).filter_map(|(key, value)| {
         let usage: Usage = wire::decode(&value, MAX_BYTES).ok()?;
         Some((ClientId(u32::from_be_bytes(key.try_into().ok()?)), usage.total()))
     });
-    let parties = entries(PARTIES).filter_map(|(key, value)| {
+    KvOutcome::Usage { clients: clients.collect(), parties: of_parties(snapshot).into() }
+}
+
+/// What all parties use.
+pub(super) fn of_parties(snapshot: &RawSnapshot<'_>) -> Vec<(Owner, u64)> {
+    let parties = entries(snapshot, PARTIES).filter_map(|(key, value)| {
         Some((wire::decode(key, MAX_BYTES).ok()?, wire::decode(&value, 8).ok()?))
     });
-    KvOutcome::Usage { clients: clients.collect(), parties: parties.collect() }
+    parties.collect()
+}
+
+fn entries<'a>(
+    snapshot: &'a RawSnapshot<'_>,
+    region: u8,
+) -> impl Iterator<Item = (&'a [u8], impl Deref<Target = [u8]>)> {
+    let all = snapshot.range(&KeyRange::prefix([region])).inspect(|_| snapshot.count(ITEM));
+    all.map(|(key, value)| (&key[1..], value.read()))
 }
 
 /// Compares the usage of all clients and parties with the bytes and leases that each client has.

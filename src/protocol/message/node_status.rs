@@ -3,7 +3,7 @@
 //! These messages are JSON, and play no part in agreement. The names of their fields are part of the
 //! interface.
 
-use crate::{EpochProof, Evidence};
+use crate::{EpochProof, Evidence, Parameters};
 use quorate_core::hex::unhex;
 use quorate_core::types::Principal;
 use quorate_core::wire::{self, List};
@@ -161,6 +161,10 @@ pub struct NodeStatus {
     /// watches.
     #[serde(default)]
     pub service: BTreeMap<String, u64>,
+    /// The bytes that count against the quota of the asking client's party, or on the admin
+    /// address, against that of the replica's own party. Absent if no such quota applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub party_bytes: Option<u64>,
     /// Information about the clients. Absent if the status is read from the admin address, because
     /// that address requires no authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -511,9 +515,12 @@ impl NodeStatus {
         self.id == self.primary
     }
 
-    /// Whether the service's data has reached this limit.
-    pub fn is_data_full(&self, limit: u64) -> bool {
-        self.service.get("data_bytes").is_some_and(|bytes| is_data_full(*bytes, limit))
+    /// Whether the service's data has reached its limit, or the party's data its quota.
+    #[doc(hidden)]
+    pub fn is_data_full(&self, parameters: &Parameters) -> bool {
+        let data_bytes = self.service.get("data_bytes");
+        data_bytes.is_some_and(|bytes| is_data_full(*bytes, parameters.data_bytes))
+            || self.party_bytes.is_some_and(|bytes| is_data_full(bytes, parameters.party_quota()))
     }
 
     /// Whether the replica may vote.

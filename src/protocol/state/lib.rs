@@ -218,6 +218,12 @@ pub trait RawService: Send + Sync {
         Vec::new()
     }
 
+    /// The bytes that count against the quota of each party that uses any (CM-12), for operators.
+    /// `None` if the service has no quotas.
+    fn party_usage(&self, _data: &RawSnapshot<'_>) -> Option<Vec<(Owner, u64)>> {
+        None
+    }
+
     /// Encodes a denial as a result of this service. Do not include its message: results are part
     /// of the checkpoint digest, so they must not change between releases.
     fn refusal(&self, denial: Denial) -> Vec<u8> {

@@ -8,7 +8,7 @@ use super::stream::{Position, Topic, TopicChanges};
 use super::tree::{KeyRange, Tree};
 use super::versions::require_version;
 use super::work::{CAP, FREE_WORK, Meter, Work};
-use super::{Denial, QueryOutput, RawService, Touched};
+use super::{Denial, Owner, QueryOutput, RawService, Touched};
 use quorate_core::types::{ClientId, RequestNumber, Seq};
 use std::sync::Arc;
 
@@ -78,6 +78,11 @@ impl Reader {
     /// Numbers about the service's data, for operators.
     pub fn statistics(&self) -> Vec<(&'static str, u64)> {
         self.service.statistics(&RawSnapshot::new(&self.tree))
+    }
+
+    /// See [`RawService::party_usage`].
+    pub fn party_usage(&self) -> Option<Vec<(Owner, u64)>> {
+        self.service.party_usage(&RawSnapshot::new(&self.tree))
     }
 
     /// The ranges of the tree whose changes a query waits for. None if it can be answered now.

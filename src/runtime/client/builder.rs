@@ -133,7 +133,8 @@ impl ClientBuilder {
 
         let (sender, frames) = mpsc::channel(MAX_FRAMES);
         let recipient = FrameSink::new(sender, session.max_response_bytes());
-        let connections = Connections { peers: Arc::default(), endpoint, recipient };
+        let connections =
+            Connections { peers: Arc::default(), endpoint: endpoint.clone(), recipient };
         connections
             .peers
             .update_from_directory(&connections.endpoint, Some(&connections.recipient));
@@ -159,6 +160,7 @@ impl ClientBuilder {
             wrong_answers,
             offences,
             peers,
+            endpoint: Some(endpoint),
             cluster_path: self.cluster_path,
         })
     }

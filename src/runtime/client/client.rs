@@ -46,6 +46,8 @@ pub struct Client {
     /// The connections to the replicas. The reference is weak because the background task owns
     /// them.
     pub(super) peers: Weak<PeerConnections>,
+    /// Opens further connections, over which the replicas report their status.
+    pub(super) endpoint: Option<quorate_net::Endpoint>,
     /// The path of the cluster file. If the cluster was restored from a snapshot, a ledger looks
     /// for its initial state, `base.state`, in the same directory.
     #[cfg_attr(not(feature = "ledger"), allow(dead_code))]

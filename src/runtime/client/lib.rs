@@ -152,7 +152,8 @@ pub mod internal {
     pub use crate::metrics::ReplicaMetrics;
     #[cfg(feature = "testing")]
     pub use crate::scripted::{Answer, Asked, Script};
-    pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader, is_refused};
+    pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader};
+    pub use crate::survey::{is_refused, party_bytes};
     pub use crate::writers::Writers;
     pub use quorate_message::ActiveEpoch;
     pub use quorate_session::Done;

@@ -54,6 +54,7 @@ impl Script {
             wrong_answers: Arc::default(),
             offences: watch::channel(Default::default()).1,
             peers: Weak::new(),
+            endpoint: None,
             cluster_path: None,
         };
         (Script { commands: command_receiver, data: data_receiver }, client)

@@ -4,12 +4,12 @@
 //! replicas, does not disturb other processes with the same client identity, and uses no request
 //! numbers. Each response is the claim of a single replica.
 
-use super::ClientBuilder;
+use super::health::current_epoch;
+use super::{Client, ClientBuilder};
 use quorate_core::crypto::Ed25519;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_message::node_status::EvidenceRecord;
-use quorate_message::node_status::NodeStatus;
+use quorate_message::node_status::{EvidenceRecord, NodeStatus, highest_credible};
 use quorate_message::{ActiveEpoch, Member, Verifier};
 use quorate_net::client_query::{BadResponse, ClientQuery, decode_response};
 use quorate_net::endpoint::BadEndpoint;
@@ -99,6 +99,19 @@ pub fn is_refused<T>(responses: &Responses<T>, committee: Committee) -> bool {
     let does_any_respond = responses.values().any(Result::is_ok);
     let needed = if does_any_respond { committee.quorum() } else { committee.weak_quorum() };
     refusals.count() >= needed
+}
+
+/// The bytes that count against the quota of a client's party, as far as a correct replica confirms
+/// them. `None` if no such quota applies to the client, or if too few replicas respond in time.
+pub async fn party_bytes(client: &Client, timeout: Duration) -> Option<u64> {
+    let epoch = current_epoch(client);
+    let committee = epoch.committee();
+    let survey = Survey { endpoint: client.endpoint.clone()?, epoch: Mutex::new(epoch), timeout };
+    let answers: Responses<Timed<NodeStatus>> =
+        survey.ask(ClientQuery::Status, Duration::ZERO).await;
+    let of_members = answers.into_iter().filter(|(id, _)| committee.has(*id));
+    let reported = of_members.filter_map(|(_, answer)| answer.ok()?.response.party_bytes);
+    highest_credible(reported, committee.faults())
 }
 
 /// Asks every replica for its status or its evidence.
@@ -242,6 +255,9 @@ impl Survey {
         };
         // An error means that some replicas are left out.
         let _ = tokio::time::timeout(wait_after_quorum, rest).await;
+        // The others still end within their timeout. Aborting them would make a correct replica log
+        // a failed handshake.
+        queries.detach_all();
         responses
     }
 }

@@ -11,7 +11,7 @@ use quorate_core::wire;
 use quorate_message::Parameters;
 use quorate_message::genesis::{BadGenesis, VerifiedGenesis};
 use quorate_message::{ActiveEpoch, Contact, Member, Reject};
-use quorate_state::ClientRecord;
+use quorate_state::{ClientRecord, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,6 +75,8 @@ struct ClientKeys {
     by_client: BTreeMap<ClientId, BTreeSet<PublicKey>>,
     /// The clients that are not revoked. Only replicas know the names.
     names: BTreeMap<ClientId, String>,
+    /// The owners of the clients that share their party's quota.
+    quota_owners: BTreeMap<ClientId, Owner>,
 }
 
 /// The TLS key of a client.
@@ -117,6 +119,7 @@ impl Directory {
             }
         }
         let clients = RwLock::new(ClientKeys {
+            quota_owners: BTreeMap::new(),
             by_key: clients
                 .clone()
                 .map(|(client, key)| (key, ClientKey { client, until: None }))
@@ -216,7 +219,7 @@ impl Directory {
         are_all: bool,
     ) -> Vec<ClientId> {
         let mut clients = self.clients.write();
-        let ClientKeys { by_key, by_client, names } = &mut *clients;
+        let ClientKeys { by_key, by_client, names, quota_owners } = &mut *clients;
         let mut changed: BTreeMap<ClientId, ClientRecord> = changed.into_iter().collect();
         if are_all {
             for client in by_client.keys() {
@@ -228,6 +231,11 @@ impl Directory {
                 names.remove(&client);
             } else {
                 names.insert(client, record.name.escape_ascii().to_string());
+            }
+            if record.rights.use_party_quota() {
+                quota_owners.insert(client, record.owner.clone());
+            } else {
+                quota_owners.remove(&client);
             }
             let keys = record.keys.iter().map(|keys| keys.tls).collect();
             let before = by_client.insert(client, keys).unwrap_or_default();
@@ -249,6 +257,11 @@ impl Directory {
     pub fn client_name_and_count(&self, client: ClientId) -> Option<(String, usize)> {
         let clients = self.clients.read();
         Some((clients.names.get(&client)?.clone(), clients.names.len()))
+    }
+
+    /// The party against whose quota the data of a client counts.
+    pub fn quota_owner(&self, client: ClientId) -> Option<Owner> {
+        self.clients.read().quota_owners.get(&client).cloned()
     }
 
     /// The replica or client with this TLS key.

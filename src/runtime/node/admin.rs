@@ -121,9 +121,8 @@ impl Sources {
         if is_verbose {
             body.extend(reasons.iter().map(|reason| format!("- {reason}\n")));
             // A load balancer must still let clients read and delete.
-            if status.is_data_full(epoch.parameters.data_bytes) {
-                body +=
-                    "- warning: the data is at or near data_bytes, and large writes are refused\n";
+            if status.is_data_full(&epoch.parameters) {
+                body += "- warning: the store or this party's quota is full, and large writes are refused\n";
             }
         }
         text(code, body)

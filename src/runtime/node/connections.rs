@@ -13,7 +13,6 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ClientProcess, ReplicaId};
 use quorate_driver::{ReceiveError, Server};
 use quorate_message::Reject;
-use quorate_message::node_status::ClientsStatus;
 use quorate_net::client_query::ClientQuery;
 use quorate_net::heartbeat;
 use quorate_net::refusal::Counters;
@@ -258,17 +257,20 @@ impl Incoming<'_> {
         while let Some(query) = ClientQuery::decode(&frame) {
             let published = Arc::clone(published);
             let recorder = Arc::clone(recorder);
-            let clients = directory
-                .client_name_and_count(id)
-                .map(|(own_name, count)| ClientsStatus { own_name, count });
             let outdated = Arc::clone(&self.context.outdated_clients);
             let directory = Arc::clone(directory);
             let compute = move || {
                 let outdated = outdated.names(&directory);
-                (
-                    report::answer(query, &published, clients, outdated, &recorder, &mut cursor),
-                    cursor,
-                )
+                let answer = report::answer(
+                    query,
+                    id,
+                    &published,
+                    &directory,
+                    outdated,
+                    &recorder,
+                    &mut cursor,
+                );
+                (answer, cursor)
             };
             let answer;
             (answer, cursor) = server.respond(id, compute).await;

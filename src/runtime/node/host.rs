@@ -9,7 +9,7 @@ use super::interceptor::{Inspector, Interceptor};
 use super::metrics::Metrics;
 use super::monitor::Monitor;
 use super::recorder::Recorder;
-use super::report::{self, StatusSources};
+use super::report::{self, PartyUsage, StatusSources};
 use super::{NodeError, Published};
 use quorate_config::FileFollower;
 use quorate_core::crypto::PublicKey;
@@ -314,6 +314,7 @@ impl NodeHost {
         self.monitor.record_progress(now.instant, &status);
         self.monitor.report_foreign_key(&status);
         self.heartbeats.assess(&status, replica.epoch().committee(), replica.worst_case_wait());
+        *self.published.party_usage.lock() = PartyUsage::of(replica);
         self.published.set_status(status);
     }
 }

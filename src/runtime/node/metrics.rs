@@ -173,6 +173,8 @@ metrics! {
     event_loop_busy_seconds: Counter<f64, AtomicU64>,
     /// View changes that this replica asked for, by cause
     view_changes_requested: Family<CauseLabel, Counter>,
+    /// Samples, five a second, in which a request had waited for more than two view-change timeouts
+    pub(super) long_waits: Counter,
     /// Views entered
     pub(super) views_entered: Counter,
     /// Log entries (batches) executed
@@ -217,6 +219,8 @@ metrics! {
     disk_scrubs: Counter,
     /// Bytes that these checks have read
     disk_scrubbed_bytes: Counter,
+    /// When the process started, since 1970
+    pub(super) start_time_seconds: Gauge<f64, AtomicU64>,
     /// Resident memory of the process; 0 on other systems than Linux
     resident_memory_bytes: Gauge,
     /// Current epoch. It ends when members or parameters change, or a disk was lost
@@ -237,7 +241,11 @@ metrics! {
     time_tolerance_seconds: Gauge<f64, AtomicU64>,
     /// Size of the service's data above which writes are refused
     data_limit_bytes: Gauge,
-    /// 1 if the data is at or near its limit: reads and deletes work, but large writes are refused
+    /// Size of the data that counts against the quota of this replica's party
+    party_bytes: Gauge,
+    /// Size of a party's data above which its writes are refused
+    party_limit_bytes: Gauge,
+    /// 1 if the store or the quota of this replica's party is full, so that large writes are refused
     is_data_full: Gauge,
     /// 1 if someone else has announced a voting key in this replica's name since its start
     is_impersonated: Gauge,
@@ -398,7 +406,9 @@ impl Metrics {
         self.is_ready.set(i64::from(reasons.is_empty()));
         self.time_tolerance_seconds.set(epoch.parameters.time_tolerance.0 as f64 / 1e6);
         self.data_limit_bytes.set(signed(epoch.parameters.data_bytes));
-        self.is_data_full.set(i64::from(status.is_data_full(epoch.parameters.data_bytes)));
+        self.party_bytes.set(signed(status.party_bytes.unwrap_or(0)));
+        self.party_limit_bytes.set(signed(epoch.parameters.party_quota()));
+        self.is_data_full.set(i64::from(status.is_data_full(&epoch.parameters)));
         self.set_status(status);
         self.set_traffic(traffic, status, epoch);
         let mut text = String::new();

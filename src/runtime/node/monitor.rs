@@ -12,6 +12,7 @@ use quorate_message::{ActiveEpoch, Reject, VerifiedPeerMessage};
 use quorate_replica::{Input, Notice, Record, Replica, Split, ViewChangeReason};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 /// Maximum batches whose times are kept: the size of the largest window.
 const MAX_TIMED: usize = 1 << 18;
@@ -59,6 +60,7 @@ pub(super) struct Monitor {
 
 impl Monitor {
     pub(super) fn new(metrics: Arc<Metrics>) -> Monitor {
+        metrics.start_time_seconds.set(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64());
         Monitor {
             metrics,
             times: Default::default(),
@@ -90,6 +92,9 @@ impl Monitor {
     pub(super) fn record_progress(&mut self, now: Instant, status: &NodeStatus) {
         let view = (status.epoch, status.view, status.active);
         self.progress.record(now, Position { view, executed: status.executed });
+        if self.waits.oldest_ms() > 2 * status.view_change_timeout_ms {
+            self.metrics.long_waits.inc();
+        }
     }
 
     /// Returns how long requests or a view change have waited while nothing was executed. Unlike

@@ -1,5 +1,6 @@
 //! Finds the proposals that wait for approvals, because nothing else tells a party about them.
 
+use crate::report::owner_of;
 use quorate_core::types::{Instant, Span};
 use quorate_execution::open_proposals;
 use quorate_message::node_status::OpenProposal;
@@ -20,11 +21,9 @@ impl Proposals {
     pub(super) fn sample(&mut self, now: Now, replica: &Replica) -> Vec<OpenProposal> {
         if now.instant >= self.next_search {
             self.next_search = now.instant.plus(SEARCH_INTERVAL);
-            let members = replica.agreed().next_epoch.members();
-            let own = members.iter().find(|next| next.member.id == replica.id());
-            let owner = own.map_or(&Owner::Nobody, |own| &own.owner);
+            let owner = owner_of(replica);
             let open = open_proposals(replica.state(), now.wall);
-            self.open = open.iter().map(|signed| describe(signed, owner)).collect();
+            self.open = open.iter().map(|signed| describe(signed, &owner)).collect();
         }
         self.open.clone()
     }

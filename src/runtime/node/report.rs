@@ -8,7 +8,7 @@ use super::shared_keys::SharedKeys;
 use bytes::Bytes;
 use quorate_core::hex::hex;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{Epoch, Instant};
+use quorate_core::types::{ClientId, Epoch, Instant};
 use quorate_core::wire::{self, List};
 use quorate_execution::NextEpoch;
 use quorate_message::node_status::{
@@ -19,29 +19,57 @@ use quorate_message::node_status::{
 use quorate_message::version;
 use quorate_message::{EpochProof, Evidence, SavedEvidence};
 use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
-use quorate_net::{ConnectionState, Endpoint, PeerConnection, PeerConnections};
+use quorate_net::{ConnectionState, Directory, Endpoint, PeerConnection, PeerConnections};
 use quorate_replica::{Now, Participation, Replica, Split};
+use quorate_state::Owner;
 use quorate_storage::{DiskHealth, Storage, StorageError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Makes this node's response.
 pub(super) fn answer(
     query: ClientQuery,
+    client: ClientId,
     published: &Published,
-    clients: Option<ClientsStatus>,
+    directory: &Directory,
     outdated_clients: BTreeSet<String>,
     recorder: &Recorder,
     cursor: &mut Cursor,
 ) -> Bytes {
     match query {
-        ClientQuery::Status => encode_response(&NodeStatus {
-            clients,
-            outdated_clients,
-            ..NodeStatus::clone(&published.status())
-        }),
+        ClientQuery::Status => {
+            let clients = directory
+                .client_name_and_count(client)
+                .map(|(own_name, count)| ClientsStatus { own_name, count });
+            let owner = directory.quota_owner(client);
+            let party_bytes = owner.and_then(|owner| published.party_usage.lock().bytes_of(&owner));
+            let status = NodeStatus::clone(&published.status());
+            encode_response(&NodeStatus { clients, outdated_clients, party_bytes, ..status })
+        }
         ClientQuery::Evidence => encode_response(&records_that_fit(&published.evidence())),
         ClientQuery::Trace => recorder.report(cursor).frame(),
     }
+}
+
+/// The bytes that count against the quota of each party, if the service has quotas.
+#[derive(Default)]
+pub(super) struct PartyUsage(Option<Vec<(Owner, u64)>>);
+
+impl PartyUsage {
+    pub(super) fn of(replica: &Replica) -> PartyUsage {
+        PartyUsage(replica.state().reader().party_usage())
+    }
+
+    fn bytes_of(&self, owner: &Owner) -> Option<u64> {
+        let used = self.0.as_ref()?.iter().find(|(party, _)| party == owner);
+        Some(used.map_or(0, |(_, bytes)| *bytes))
+    }
+}
+
+/// The party that owns this replica.
+pub(super) fn owner_of(replica: &Replica) -> Owner {
+    let members = replica.agreed().next_epoch.members();
+    let own = members.iter().find(|next| next.member.id == replica.id());
+    own.map_or(Owner::Nobody, |own| own.owner.clone())
 }
 
 /// The parts of a node, besides its replica, from which its status is built.
@@ -119,6 +147,7 @@ impl StatusSources<'_> {
             open_proposals: self.monitor.proposals.sample(clocks, replica),
             memory: memory_status(replica),
             service: service_statistics(replica),
+            party_bytes: PartyUsage::of(replica).bytes_of(&owner_of(replica)),
             // Only a client that has authenticated learns of other clients: see `answer`.
             clients: None,
             outdated_clients: BTreeSet::new(),

@@ -1,6 +1,7 @@
 //! A running node, and what its event loop publishes.
 
 use crate::NodeError;
+use crate::report::PartyUsage;
 use crate::shared_keys::SharedKeys;
 use quorate_core::sync::Mutex;
 use quorate_driver::Server;
@@ -142,6 +143,8 @@ impl StatusSnapshot {
 pub(crate) struct Published {
     status: watch::Sender<StatusSnapshot>,
     evidence: Mutex<Arc<Vec<EvidenceRecord>>>,
+    /// What each party uses of its quota. A client learns only the number of its own party.
+    pub(crate) party_usage: Mutex<PartyUsage>,
     /// What the incoming connections add to the next status.
     pub(crate) shared_keys: Mutex<SharedKeys>,
 }
@@ -153,7 +156,8 @@ impl Published {
         shared_keys: Mutex<SharedKeys>,
     ) -> Published {
         let status = watch::Sender::new(StatusSnapshot::now(status));
-        Published { status, evidence: Mutex::new(Arc::new(evidence)), shared_keys }
+        let evidence = Mutex::new(Arc::new(evidence));
+        Published { status, evidence, party_usage: Mutex::default(), shared_keys }
     }
 
     /// The latest status, with its times moved forward to now.

@@ -68,6 +68,11 @@ impl Waits {
         self.report(now)
     }
 
+    /// For how many milliseconds the oldest request of the latest sample had waited.
+    pub(super) fn oldest_ms(&self) -> u64 {
+        self.oldest.as_ref().map_or(0, |oldest| oldest.wait.longest_ms)
+    }
+
     fn note_ended_view(&mut self, now: Instant, wait: WaitStatus) {
         tracing::warn!(
             primary = wait.primary,

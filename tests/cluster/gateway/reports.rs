@@ -13,6 +13,7 @@ use quorate_gateway::api::health::HealthCheckRequest;
 use quorate_gateway::api::health::health_check_response::ServingStatus::Serving;
 use quorate_gateway::api::health::health_client::HealthClient;
 use quorate_kv::{KvOutcome, KvRefusal, KvResult};
+use quorate_message::node_status::is_data_full;
 use quorate_message::{Parameters, ToClient};
 use quorate_node::internal::Interceptor;
 use quorate_replica::Outgoing;
@@ -105,7 +106,7 @@ async fn write(cluster: &Cluster, bytes: usize) -> Truth {
     Truth {
         revision: written.revision,
         data_bytes: status.service["data_bytes"],
-        is_full: status.is_data_full(QUOTA_BYTES),
+        is_full: is_data_full(status.service["data_bytes"], QUOTA_BYTES),
     }
 }
 

@@ -173,6 +173,50 @@ async fn health_checks_agree_at_the_data_limit_and_deletes_still_work() {
     wait_for_page(admin, "/metrics", 200, "quorate_is_data_full 0").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_checks_agree_at_the_quota_and_leave_an_exempt_client_alone() {
+    let cluster =
+        Cluster::start(Parameters { data_bytes: 400_000, ..frequent_checkpoints() }).await;
+    let admin = cluster.node(0).admin_address();
+    let restrict = "client rights client-0 --allow rw:a/ --admin-key keys/admin-0.key \
+                    --config config/client-0.toml";
+    expect_exit(&cluster.layout, 0, restrict);
+    let client = cluster.client(0).await;
+    client.put(b"a/key", &[7; 91_000]).await.expect("written");
+    let status = wait_for_status(&cluster.layout, |status| has_cause(status, "nearly_full")).await;
+    assert_eq!(status["quota"]["max_bytes"], 100_000);
+    let used = &status["quota"]["used_bytes"];
+    wait_for_page(admin, "/metrics", 200, &format!("\nquorate_party_bytes {used}\n")).await;
+    wait_for_page(admin, "/metrics", 200, "\nquorate_party_limit_bytes 100000\n").await;
+
+    client.put(b"a/more", &[7; 8_000]).await.expect("written");
+    client.put(b"a/last", &[7; 1_000]).await.expect_err("the quota is full");
+    wait_for_status(&cluster.layout, |status| status["health"] == "full").await;
+    wait_for_page(admin, "/metrics", 200, "quorate_is_data_full 1").await;
+    let exempt = expect_exit(&cluster.layout, 0, "status --config config/client-1.toml");
+    assert!(!exempt.contains("quota"), "{exempt}");
+    #[cfg(feature = "gateway")]
+    let gateway = {
+        let (gateway, _) = start_gateway(cluster.client_builder(0)).await;
+        wait_for_page(gateway, "/health", 503, "NOSPACE").await;
+        until("the gateway lists its alarm", async || {
+            let line = "POST /v3/maintenance/alarm";
+            let alarms = crate::support::send_http(gateway, line, "Host: localhost", b"{}");
+            alarms.text().contains("NOSPACE")
+        })
+        .await;
+        let (of_exempt, _) = start_gateway(cluster.client_builder(1)).await;
+        wait_for_page(of_exempt, "/health", 200, "true").await;
+        gateway
+    };
+
+    client.delete(b"a/key").await.expect("deleted");
+    wait_for_status(&cluster.layout, |status| status["health"] == "healthy").await;
+    wait_for_page(admin, "/metrics", 200, "quorate_is_data_full 0").await;
+    #[cfg(feature = "gateway")]
+    wait_for_page(gateway, "/health", 200, "true").await;
+}
+
 /// Restarts replicas with `--recover` and other data directories, as if their volumes were not
 /// mounted.
 pub async fn start_without_data(cluster: &mut Cluster, ids: &[usize], directory: &str) {

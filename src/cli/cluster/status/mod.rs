@@ -119,7 +119,7 @@ fn require_available(Checkup { health, .. }: &Checkup) -> Result<(), Failure> {
                        their cluster.toml";
         (Exit::NotAuthorised, message)
     } else if health.verdict == HealthVerdict::Full {
-        (Exit::NoQuorum, "the cluster is full")
+        (Exit::NoQuorum, "the store, or the quota of this client's party, is full")
     } else if health.verdict == HealthVerdict::Split {
         (Exit::NoQuorum, "the cluster is split")
     } else if health.verdict == HealthVerdict::Starting {

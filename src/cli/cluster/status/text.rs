@@ -32,6 +32,9 @@ pub fn describe(
         let numbers = health.service.iter().map(|(name, value)| format!("{name} {value}"));
         text += &format!("\nService: {}\n", numbers.collect::<Vec<_>>().join(", "));
     }
+    if let Some(quota) = health.quota {
+        text += &format!("\nQuota: {quota}\n");
+    }
     if let Some(clients) = health.clients() {
         text += &format!("\nClients: {}; this one is {}\n", clients.count, clients.own_name);
     }

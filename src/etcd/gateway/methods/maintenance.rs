@@ -66,7 +66,9 @@ impl Gateway {
     }
 
     async fn size(&self) -> Result<Size, Status> {
-        size(self.0.client.client()).await.map_err(|error| errors::of(&error))
+        let (size, recent) = tokio::join!(size(self.0.client.client()), self.recent_size());
+        let size = size.map_err(|error| errors::of(&error))?;
+        Ok(Size { is_party_full: recent.is_some_and(|recent| recent.is_party_full), ..size })
     }
 
     fn serving_status(is_healthy: bool) -> hc::HealthCheckResponse {
@@ -120,7 +122,8 @@ impl Maintenance for Gateway {
         let is_full = self.size().await?.is_full();
         if is_full && request.get_ref().action() == pb::alarm_request::AlarmAction::Deactivate {
             return Err(Status::failed_precondition(
-                "the store is still full, and the alarm ends by itself when there is room: delete keys",
+                "the store or this party's quota is still full, and the alarm ends by itself when \
+                 there is room: delete keys",
             ));
         }
         let alarm = pb::AlarmMember { member_id: 1, alarm: pb::AlarmType::Nospace.into() };
@@ -135,7 +138,7 @@ impl Maintenance for Gateway {
         &self,
         _: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let size @ Size { revision, data_bytes, quota_bytes } = self.size().await?;
+        let size @ Size { revision, data_bytes, quota_bytes, .. } = self.size().await?;
         let alarm = size.is_full().then_some("memberID:1 alarm:NOSPACE");
         let stall = self.is_stalled().then_some(stalls::ADVICE);
         // JSON leaves out a field that is 0. etcd's size never is, so scripts expect the field.

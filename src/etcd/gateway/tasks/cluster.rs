@@ -5,10 +5,10 @@ use crate::convert::key_value;
 use crate::errors::patiently;
 use crate::state_machine::health::Size;
 use crate::state_machine::{Change, Machine, Page, Question, Reply, Ticket, Topic};
-use quorate_client::internal::{current_epoch, probe};
+use quorate_client::internal::{current_epoch, party_bytes, probe};
 use quorate_client::{Client, Error, KeyValueClient, ReadMode};
 use quorate_kv::{KvOperation, KvOutcome, KvResult, Range};
-use quorate_message::node_status::MAX_REQUEST_WAIT;
+use quorate_message::node_status::{MAX_REQUEST_WAIT, is_data_full};
 use quorate_session::mirror::RevisionCheck;
 use quorate_state::KeyRange;
 use std::sync::{Arc, Weak};
@@ -66,7 +66,7 @@ pub(super) async fn ask(client: KeyValueClient, question: Question, asker: Asker
         }
         Question::Reached => reached(client.client()).await,
         Question::Probe => Ok(Box::pin(probe_with_size(client.client())).await),
-        Question::Size => Box::pin(size(client.client())).await.map(Reply::Size),
+        Question::Size => Box::pin(size_with_party(client.client())).await.map(Reply::Size),
         Question::Inquire => Ok(Box::pin(inquire(client.client())).await),
     };
     asker.reply(reply);
@@ -105,8 +105,10 @@ async fn watch(client: &KeyValueClient, topic: Topic, asker: &Asker) {
 }
 
 async fn probe_with_size(client: &Client) -> Reply {
-    let (is_executed, size) =
-        tokio::join!(probe(client, MAX_REQUEST_WAIT), timeout(MAX_REQUEST_WAIT, size(client)));
+    let (is_executed, size) = tokio::join!(
+        probe(client, MAX_REQUEST_WAIT),
+        timeout(MAX_REQUEST_WAIT, size_with_party(client))
+    );
     Reply::Probed { is_executed, size: size.ok().and_then(Result::ok) }
 }
 
@@ -119,6 +121,15 @@ async fn inquire(client: &Client) -> Reply {
     Reply::Inquired
 }
 
+/// Only the replicas' status tells a client how much its party has stored. Asking for it takes a
+/// new connection to each replica, so only the machine does that, at a limited rate.
+async fn size_with_party(client: &Client) -> Result<Size, Error> {
+    let (size, used) = tokio::join!(size(client), party_bytes(client, MAX_REQUEST_WAIT / 2));
+    let quota = current_epoch(client).parameters.party_quota();
+    Ok(Size { is_party_full: used.is_some_and(|bytes| is_data_full(bytes, quota)), ..size? })
+}
+
+/// The size of the whole store, without a look at the party's quota.
 pub(crate) async fn size(client: &Client) -> Result<Size, Error> {
     let query = KvOperation::Size.to_bytes().into();
     let answers = client.read_each(query).await?;
@@ -135,5 +146,5 @@ pub(crate) async fn size(client: &Client) -> Result<Size, Error> {
     let revision = answers.reached(revisions).ok_or(Error::Unreadable)?;
     let data_bytes = answers.reached(sizes).ok_or(Error::Unreadable)?;
     let quota_bytes = current_epoch(client).parameters.data_bytes;
-    Ok(Size { revision, data_bytes, quota_bytes })
+    Ok(Size { revision, data_bytes, quota_bytes, is_party_full: false })
 }

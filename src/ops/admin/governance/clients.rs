@@ -10,7 +10,7 @@ use quorate_core::size::Size;
 use quorate_core::types::{ClientId, Timestamp};
 use quorate_kv::{KvOperation, KvOutcome, KvRefusal};
 use quorate_message::{ClientChange, ClientRequest, CommandRefusal};
-use quorate_state::{ClientRecord, Denial, KeyRange, Owner, Right, Rights, party_bytes};
+use quorate_state::{ClientRecord, Denial, KeyRange, Owner, Right, Rights};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -78,8 +78,7 @@ pub async fn usage(store: &KeyValueClient) -> Result<Option<Usage>, Error> {
         Err(Error::Service(KvRefusal::Denied(_))) => return Ok(None),
         Err(error) => return Err(error),
     };
-    let parameters = current_epoch(store.client()).parameters;
-    let max_bytes = party_bytes(parameters.data_bytes, parameters.party_percent);
+    let max_bytes = current_epoch(store.client()).parameters.party_quota();
     let party = |(owner, used_bytes): (Owner, u64)| PartyUsage {
         owner: owner.to_string(),
         used_bytes,

@@ -10,7 +10,7 @@ use quorate_core::size::Size;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::Blob;
 use quorate_message::{Change, ChangeProposal, ClientChange, Parameters, ReplicaRef, describe};
-use quorate_state::{ClientRecord, KeyRange, Owner, Protection, Rights, party_bytes};
+use quorate_state::{ClientRecord, KeyRange, Owner, Protection, Rights};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -226,10 +226,7 @@ impl Powers {
             replicas: counts.into_iter().map(owned).collect(),
             tolerated_faults,
             outside_writers: outside.collect(),
-            party_quota_bytes: party_bytes(
-                self.parameters.data_bytes,
-                self.parameters.party_percent,
-            ),
+            party_quota_bytes: self.parameters.party_quota(),
             has_admissions: !self.admitted.is_empty(),
             store_bytes: self.parameters.data_bytes,
             warnings,

@@ -3,12 +3,14 @@
 use super::runbook::Runbook;
 use super::split::{self, Side, WayOut};
 use super::{Awaited, Observations, Replicas, Row, clocks, links, rounded_span};
+use quorate_core::size::Size;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::Parameters;
 use quorate_message::node_status::{
     DiskStatus, FloodSender, NodeStatus, highest_credible, is_data_full,
 };
 use std::collections::BTreeSet;
+use std::fmt;
 
 /// Syncs are reported from this duration, which is far above that of a working disk.
 const SLOW_SYNC_MS: u64 = 200;
@@ -22,6 +24,37 @@ pub enum Claim {
     Flood,
     CutLink,
     SharedKey,
+}
+
+/// How much of a limit the data takes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Space {
+    pub bytes: u64,
+    pub limit: u64,
+    /// Whether this is the quota of this client's party. Otherwise it is the whole store.
+    pub is_quota: bool,
+}
+
+impl Space {
+    fn cause(self) -> Option<HealthCause> {
+        if is_data_full(self.bytes, self.limit) {
+            return Some(HealthCause::Full(self));
+        }
+        let is_large = u128::from(self.bytes) * 100 >= u128::from(self.limit) * NEARLY_FULL_PERCENT;
+        is_large.then_some(HealthCause::NearlyFull(self))
+    }
+}
+
+impl fmt::Display for Space {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let bytes = Size(self.bytes).rounded();
+        let limit = Size(self.limit).rounded();
+        if self.is_quota {
+            write!(out, "this client's party uses {bytes} of its quota of {limit}")
+        } else {
+            write!(out, "the data takes {bytes} of the store's {limit}")
+        }
+    }
 }
 
 /// A reason why the cluster is not healthy, beyond the problems of single replicas.
@@ -60,10 +93,10 @@ pub enum HealthCause {
     AgreedTimeSkew { ms: i64, do_replicas_agree: bool },
     /// A replica's clock differs from the median.
     ClockSkew { replica: ReplicaId, ms: i64, tolerance_ms: u64 },
-    /// The service's data has nearly reached its limit.
-    NearlyFull { bytes: u64, limit: u64 },
-    /// The service's data has reached its limit.
-    Full { bytes: u64, limit: u64 },
+    /// The data has nearly reached a limit.
+    NearlyFull(Space),
+    /// The data has reached a limit.
+    Full(Space),
     /// The test request was not executed, and needs this first.
     Waiting(Awaited),
     /// A correct replica has waited for this many milliseconds without executing anything.
@@ -150,20 +183,21 @@ impl HealthCause {
                 Runbook::ImpersonatedReplica
             }
             HealthCause::CutLinks(_) | HealthCause::Unconfirmed { claim: Claim::CutLink, .. } => {
-                Runbook::ReplicaDown
+                Runbook::ReplicaNotReady
             }
             HealthCause::Partition(_) | HealthCause::Waiting(_) | HealthCause::NoProgress(_) => {
                 Runbook::NoProgress
             }
-            HealthCause::SaturatedLinks { .. } => Runbook::SaturatedLink,
-            HealthCause::SlowSyncs { .. } | HealthCause::TimeoutGrown { .. } => Runbook::LongWaits,
+            HealthCause::SaturatedLinks { .. }
+            | HealthCause::SlowSyncs { .. }
+            | HealthCause::TimeoutGrown { .. } => Runbook::SlowCluster,
             HealthCause::DiskDamage { .. } | HealthCause::PastDiskDamage { .. } => {
                 Runbook::DamagedFiles
             }
             HealthCause::ClocksSplit
             | HealthCause::ClockSkew { .. }
             | HealthCause::AgreedTimeSkew { .. } => Runbook::ClockSkew,
-            HealthCause::NearlyFull { .. } | HealthCause::Full { .. } => Runbook::FullStore,
+            HealthCause::NearlyFull { .. } | HealthCause::Full { .. } => Runbook::OutOfSpace,
             HealthCause::PastDivergence { .. } => Runbook::DivergedReplica,
             HealthCause::PastEvidence { .. } => Runbook::FaultyReplica,
         }
@@ -280,12 +314,10 @@ impl HealthCause {
                 describe_offset(*ms),
                 rounded_span(*tolerance_ms)
             ),
-            HealthCause::NearlyFull { bytes, limit } | HealthCause::Full { bytes, limit } => {
-                format!(
-                    "the data takes {bytes} of {limit} bytes, and writes that do not fit are refused: \
-                 delete data, or raise data_bytes with 'quorate config set'"
-                )
-            }
+            HealthCause::NearlyFull(space) | HealthCause::Full(space) => format!(
+                "{space}, and writes that do not fit are refused: delete data, or raise data_bytes \
+                 with 'quorate config set'"
+            ),
             HealthCause::PastDivergence { replica, seq } => format!(
                 "replica {} reports that its state differed from the certified one at checkpoint \
                  {seq}, so it may have given wrong results",
@@ -323,7 +355,7 @@ fn describe_offset(ms: i64) -> String {
 pub(super) fn find_causes(
     rows: &[Row],
     observed: &Observations,
-    data_bytes: Option<u64>,
+    spaces: impl Iterator<Item = Space>,
     committee: Committee,
     parameters: &Parameters,
 ) -> Vec<HealthCause> {
@@ -347,16 +379,7 @@ pub(super) fn find_causes(
         causes.extend(statuses().filter_map(|(replica, status)| find_damage(replica, status.disk)));
     }
     causes.extend(clocks::find_causes(&observed.clocks, committee, parameters.time_tolerance));
-    let limit = parameters.data_bytes;
-    let is_large =
-        |bytes: &u64| u128::from(*bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT;
-    causes.extend(data_bytes.filter(is_large).map(|bytes| {
-        if is_data_full(bytes, limit) {
-            HealthCause::Full { bytes, limit }
-        } else {
-            HealthCause::NearlyFull { bytes, limit }
-        }
-    }));
+    causes.extend(spaces.filter_map(Space::cause));
     causes.extend(awaited.map(HealthCause::Waiting));
     let waits = statuses().map(|(_, status)| status.no_progress_ms);
     let wait = highest_credible(waits, committee.faults());

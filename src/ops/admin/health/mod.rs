@@ -32,7 +32,7 @@ mod waits;
 
 pub use advice::Advice;
 pub use awaited::Awaited;
-pub use causes::{Claim, HealthCause};
+pub use causes::{Claim, HealthCause, Space};
 pub use observer::{Checkup, Observer, compare_answers, reports_evidence};
 pub use outdated::OutdatedClients;
 pub use problem::ReplicaProblem;
@@ -64,7 +64,7 @@ pub enum HealthVerdict {
     Starting,
     /// Requests are executed, but a replica has a problem, or there is a [`HealthCause`].
     Degraded,
-    /// Requests are executed, but writes that add data are refused.
+    /// Requests are executed, but this client's writes that add data are refused.
     Full,
     /// No request is executed, although a quorum participates.
     Stalled,
@@ -109,6 +109,8 @@ pub struct Health {
     pub open_proposals: Vec<OpenProposal>,
     /// Numbers about the service's data, which at least one correct replica has reached.
     pub service: BTreeMap<String, u64>,
+    /// The quota of this client's party, unless the client is exempt from it.
+    pub quota: Option<Space>,
     /// What each replica waits for; empty if the cluster is available and a quorum participates.
     pub diagnosis: Vec<String>,
     pub advice: Vec<Advice>,
@@ -135,9 +137,15 @@ impl Health {
         startup::mark_starting(&mut rows);
         let service = service_numbers(&observed.answers, committee);
         let participating = rows.iter().filter(|row| row.problem.is_none()).count();
-        let data_bytes = service.get("data_bytes").copied();
+        let store = service.get("data_bytes").map(|&bytes| Space {
+            bytes,
+            limit: epoch.parameters.data_bytes,
+            is_quota: false,
+        });
+        let quota = own_quota(&observed.answers, epoch);
+        let spaces = store.into_iter().chain(quota);
         let mut causes =
-            causes::find_causes(&rows, &observed, data_bytes, committee, &epoch.parameters);
+            causes::find_causes(&rows, &observed, spaces, committee, &epoch.parameters);
         let waits = waits::confirm(&rows, committee);
         let is_starting = startup::is_cluster_starting(&rows, committee);
         let past = observed.accused.past.into_iter();
@@ -194,6 +202,7 @@ impl Health {
             rows,
             waits,
             service,
+            quota,
             diagnosis,
         }
     }
@@ -307,6 +316,12 @@ fn describe_change(
         lines.push(format!("the next epoch waits about two minutes for a key of replica {ids}"));
     }
     lines
+}
+
+fn own_quota(answers: &Responses<NodeStatus>, epoch: &ActiveEpoch) -> Option<Space> {
+    let reported = answers.values().flatten().filter_map(|status| status.party_bytes);
+    let bytes = highest_credible(reported, epoch.committee().faults())?;
+    Some(Space { bytes, limit: epoch.parameters.party_quota(), is_quota: true })
 }
 
 fn service_numbers(answers: &Responses<NodeStatus>, committee: Committee) -> BTreeMap<String, u64> {

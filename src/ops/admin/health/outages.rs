@@ -110,7 +110,7 @@ fn slower_side_of_a_split_is_not_accused_of_lying() {
     let before_checkpoint = lines_with(all(json!({})));
     assert_eq!(found_in(&before_checkpoint, &["compromised", "may be split"]), ["may be split"]);
     let after_checkpoint = lines_with(split([1, 1, 2, 2], &[]));
-    assert_eq!(found_in(&after_checkpoint, &["Wrong answers", "SPLIT"]), ["SPLIT"]);
+    assert_eq!(found_in(&after_checkpoint, &["Faulty replica", "SPLIT"]), ["SPLIT"]);
 }
 
 fn stopped_replicas() -> Vec<Outage> {
@@ -187,21 +187,21 @@ fn networks() -> Vec<Outage> {
             name: "a cut link",
             observed: working([json!({}), without(1, &[2]), without(2, &[1]), json!({})]),
             cause: "no working link",
-            runbook: "Replica down",
+            runbook: "Replica not ready",
             named: &["bolt", "cora"],
         },
         Outage {
             name: "a slow uplink",
             observed: working(at(&[0], seeing(0, &[1, 2, 3], "saturated_kbit_s", json!(900)))),
             cause: "saturated links to 3 of its peers",
-            runbook: "Saturated link",
+            runbook: "Slow cluster",
             named: &["acme"],
         },
         Outage {
             name: "a replica cannot keep up",
             observed: working(all_see(2, "behind_ms", &json!(9_000))),
             cause: "9s behind",
-            runbook: "Replica behind",
+            runbook: "Slow cluster",
             named: &["cora"],
         },
         Outage {
@@ -227,7 +227,7 @@ fn disks() -> Vec<Outage> {
             name: "a slow disk",
             observed: working(at(&[1], json!({ "sync_ms": 900 }))),
             cause: "900ms to sync",
-            runbook: "Long waits",
+            runbook: "Slow cluster",
             named: &["bolt"],
         },
         Outage {
@@ -241,7 +241,14 @@ fn disks() -> Vec<Outage> {
             name: "a full store",
             observed: working(all(json!({ "service": { "data_bytes": u64::MAX } }))),
             cause: "raise data_bytes",
-            runbook: "Full store",
+            runbook: "Out of space",
+            named: &[],
+        },
+        Outage {
+            name: "a full quota",
+            observed: working(all(json!({ "party_bytes": u64::MAX }))),
+            cause: "of its quota",
+            runbook: "Out of space",
             named: &[],
         },
         Outage {
@@ -394,7 +401,7 @@ fn attacks() -> Vec<Outage> {
             name: "dune holds requests back, and deposes the other primaries",
             observed: working(all(json!({}))),
             cause: "views ended without progress",
-            runbook: "Long waits",
+            runbook: "Slow cluster",
             named: &[],
         },
         Outage {
@@ -421,7 +428,7 @@ fn attacks() -> Vec<Outage> {
                 ..working(all(json!({})))
             },
             cause: "was outvoted",
-            runbook: "Wrong answers",
+            runbook: "Faulty replica",
             named: &["dune"],
         },
         Outage {
@@ -461,14 +468,14 @@ fn false_reports() -> Vec<Outage> {
             name: "dune invents a cut link",
             observed: working(at(&[3], without(3, &[0]))),
             cause: "not confirmed",
-            runbook: "Replica down",
+            runbook: "Replica not ready",
             named: &["dune"],
         },
         Outage {
             name: "dune invents a partition",
             observed: down(&[1, 2], stalled(at(&[3], without(3, &[0])))),
             cause: "not confirmed",
-            runbook: "Replica down",
+            runbook: "Replica not ready",
             named: &["bolt", "cora", "dune"],
         },
         Outage {

@@ -63,29 +63,29 @@ impl ReplicaProblem {
         match self {
             ReplicaProblem::Starting
             | ReplicaProblem::Unreachable
-            | ReplicaProblem::Unresponsive
-            | ReplicaProblem::UnreachableForPeers => Runbook::ReplicaDown,
+            | ReplicaProblem::Unresponsive => Runbook::ReplicaDown,
+            ReplicaProblem::UnreachableForPeers => Runbook::ReplicaNotReady,
             ReplicaProblem::Refused => Runbook::RefusedClient,
-            ReplicaProblem::ProvenFaulty => Runbook::FaultyReplica,
-            ReplicaProblem::WrongAnswers
+            ReplicaProblem::ProvenFaulty
+            | ReplicaProblem::WrongAnswers
             | ReplicaProblem::InvalidCertificate
-            | ReplicaProblem::WrongId => Runbook::WrongAnswers,
+            | ReplicaProblem::WrongId => Runbook::FaultyReplica,
             ReplicaProblem::Impersonated | ReplicaProblem::SharedKey => {
                 Runbook::ImpersonatedReplica
             }
             ReplicaProblem::Flooding => Runbook::Flood,
-            ReplicaProblem::Behind(_) => Runbook::ReplicaBehind,
+            ReplicaProblem::Behind(_) => Runbook::SlowCluster,
             ReplicaProblem::NotReady(reason) => match reason {
                 NotReady::CannotWriteLog(_) | NotReady::CannotWriteCheckpoints(_) => {
                     Runbook::UnwritableDisk
                 }
                 NotReady::NotVoting(AwaitingNextEpoch | Halted) => Runbook::LostDisk,
                 NotReady::Diverged => Runbook::DivergedReplica,
-                NotReady::FetchingState | NotReady::NoProgress(_) => Runbook::ReplicaBehind,
-                NotReady::Stopped
-                | NotReady::Hangs(_)
+                NotReady::Stopped | NotReady::Hangs(_) => Runbook::ReplicaDown,
+                NotReady::FetchingState
+                | NotReady::NoProgress(_)
                 | NotReady::NotVoting(_)
-                | NotReady::CutOff { .. } => Runbook::ReplicaDown,
+                | NotReady::CutOff { .. } => Runbook::ReplicaNotReady,
             },
         }
     }
@@ -105,7 +105,7 @@ impl fmt::Display for ReplicaProblem {
             ReplicaProblem::Unresponsive => "unresponsive",
             ReplicaProblem::Flooding => "flooding",
             ReplicaProblem::Behind(_) => "behind",
-            ReplicaProblem::Refused => "connection refused",
+            ReplicaProblem::Refused => "keys refused",
             ReplicaProblem::ProvenFaulty => "proven faulty",
             ReplicaProblem::WrongAnswers => "wrong answers",
             ReplicaProblem::InvalidCertificate => "invalid certificate",

@@ -23,10 +23,17 @@ struct CheckupJson<'a> {
     clients: Option<&'a ClientsStatus>,
     outdated_clients: &'a OutdatedClients,
     service: &'a BTreeMap<String, u64>,
+    quota: Option<QuotaJson>,
     diagnosis: &'a [String],
     advice: Vec<AdviceJson>,
     waits: &'a [ConfirmedWait],
     members: Vec<RowJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct QuotaJson {
+    used_bytes: u64,
+    max_bytes: u64,
 }
 
 #[derive(Serialize)]
@@ -88,6 +95,9 @@ impl Serialize for Checkup {
             clients: health.clients(),
             outdated_clients: &health.outdated_clients,
             service: &health.service,
+            quota: health
+                .quota
+                .map(|quota| QuotaJson { used_bytes: quota.bytes, max_bytes: quota.limit }),
             diagnosis: &health.diagnosis,
             advice: advice.collect(),
             waits: &health.waits,

@@ -33,6 +33,11 @@ const PROPOSAL_BYTES: u64 = 8 + 8 + 32 + VOTER_BYTES + 64;
 const ENDORSEMENT_BYTES: u64 = VOTER_BYTES + 64;
 
 impl Parameters {
+    /// The bytes in the quota of each party (CM-12).
+    pub fn party_quota(&self) -> u64 {
+        quorate_state::party_bytes(self.data_bytes, self.party_percent)
+    }
+
     /// An upper bound for the bytes of an encoded request.
     fn max_request_bytes(&self) -> u64 {
         let operations = self.bundle_operations.saturating_mul(16);

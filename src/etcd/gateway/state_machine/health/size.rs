@@ -22,11 +22,13 @@ pub(crate) struct Size {
     /// store is full when this reaches the quota, as etcd's alerts assume.
     pub(crate) data_bytes: u64,
     pub(crate) quota_bytes: u64,
+    /// Whether the party of the gateway's client has used up its own quota within the store.
+    pub(crate) is_party_full: bool,
 }
 
 impl Size {
     pub(crate) fn is_full(self) -> bool {
-        is_data_full(self.data_bytes, self.quota_bytes)
+        self.is_party_full || is_data_full(self.data_bytes, self.quota_bytes)
     }
 }
 
