@@ -72,9 +72,7 @@ mod metrics {
         let mut faulty = crate::operation::connections::as_replica(&cluster, 0, 1).await;
         faulty.writer.write(&[Bytes::from_static(b"garbage")]).await.expect("an open connection");
         let mut missing = named(None);
-        // It has no series until a request waits, as in `byzantine::hostile_party`.
-        missing.retain(|name| name != "quorate_longest_wait_seconds");
-        // Likewise, `operation::health` has the test with a waiting proposal.
+        // It has no series until a proposal waits, as in `operation::health`.
         missing.retain(|name| name != "quorate_proposal_waiting");
         // And `operation::incidents` has the test with evidence.
         missing.retain(|name| name != "quorate_evidence_against");

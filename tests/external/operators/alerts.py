@@ -1,8 +1,9 @@
-"""The Prometheus on each replica's host, which evaluates the shipped rules in accelerated time."""
+"""The Prometheus of each party, which evaluates the shipped rules in accelerated time."""
 
 import json
 import re
 import shutil
+import urllib.parse
 import urllib.request
 
 from hosts import wait_until, write
@@ -12,9 +13,11 @@ MILLISECONDS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 DURATION = re.compile(r"(for: |offset |_interval: |\[)(\d+)([smhd])\b")
 AGE_IN_SECONDS = re.compile(r"(_time_seconds > )(\d+)")
 
-# The replica itself remembers a long wait for ten minutes, and no factor can shorten that. In accelerated time, a single
-# slow request would therefore raise this alert, although its rule is written to ignore one.
-IGNORED = "QuorateLongWaits"
+# In accelerated time, the slow requests of any outage keep this alert pending for a while. That is not worth waiting for.
+IGNORED = "pending QuorateSlowCluster"
+
+# The alerts that have fired since the chapter began, each with its severity.
+seen = set()
 
 
 def add_prometheus(package, image):
@@ -38,31 +41,44 @@ def query(host, path):
         return json.load(response)["data"]
 
 
+def evaluate(host, expression):
+    return query(host, f"query?query={urllib.parse.quote(expression)}")["result"]
+
+
 def active_alerts(host):
-    """Lines such as `firing QuoratePeerMissing: The replica of dune ...`. Pending alerts are included."""
-    alerts = query(host, "alerts")["alerts"]
-    lines = (f"{alert['state']} {alert['labels']['alertname']}: {alert['annotations']['summary']}" for alert in alerts)
-    return [line for line in lines if IGNORED not in line]
+    """Lines such as `firing QuoratePeerMissing warning: The replica of dune ...`. Pending alerts are included."""
+    lines = (
+        f"{alert['state']} {alert['labels']['alertname']} {alert['labels']['severity']}: {alert['annotations']['summary']}"
+        for alert in query(host, "alerts")["alerts"]
+    )
+    return [line for line in lines if not line.startswith(IGNORED)]
 
 
-def expect_alert(host, name, naming="", never_naming=()):
-    """Waits until the alert fires with `naming` in its summary, and with no innocent party in any."""
+def expect_alert(host, alert, naming="", never_naming=()):
+    """Waits until an alert, given with its severity, fires with `naming` in its summary, and with no innocent party in any."""
 
     def find_obstacle():
         active = active_alerts(host)
-        firing = [line for line in active if line.startswith(f"firing {name}:")]
+        firing = [line for line in active if line.startswith(f"firing {alert}:")]
         names_culprit = any(naming in line for line in firing)
         names_innocent = any(party in line for line in firing for party in never_naming)
         return (not names_culprit or names_innocent) and f"its alerts are {active}"
 
-    wait_until(f"{name} fires on {host.name}, and names '{naming}'", find_obstacle)
+    wait_until(f"{alert} fires on {host.name}, and names '{naming}'", find_obstacle)
+    seen.add(alert)
+
+
+def fired_within(host, seconds):
+    """The labels of all alerts that have fired lately, even if they have cleared again."""
+    found = evaluate(host, f'max_over_time(ALERTS{{alertstate="firing"}}[{max(int(seconds), 1)}s])')
+    return [series["metric"] for series in found]
 
 
 def expect_no_alert(host):
     def find_obstacle():
         # Before its first scrape and evaluation, Prometheus has no alerts either.
         has_evaluated = all(group["evaluationTime"] for group in query(host, "rules")["groups"])
-        has_scraped = query(host, "query?query=quorate_is_ready")["result"]
+        has_scraped = evaluate(host, "quorate_is_ready")
         return active_alerts(host) if has_evaluated and has_scraped else "it has no data yet"
 
     wait_until(f"all alerts on {host.name} have cleared", find_obstacle)

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from tutorial import DEADLINE_SECONDS, ROOT, Step, TutorialError, judge
 
-PIECE = re.compile(r"^#+ (?P<heading>[^\n]*)$|^(?P<indent> *)```(?P<info>[^\n]*)\n(?P<text>.*?)^(?P=indent)```$", re.M | re.S)
+PIECE = re.compile(r"^(?P<level>#+) (?P<heading>[^\n]*)$|^(?P<indent> *)```(?P<info>[^\n]*)\n(?P<text>.*?)^(?P=indent)```$", re.M | re.S)
 COMMAND = re.compile(r"^([a-z][a-z0-9-]*[#$]) ((?:[^\n]*\\\n)*[^\n]*\n)", re.M)
 FILE = re.compile(r"# ([a-z]+):(/\S+)/([^/\s]+)\n")
 VARYING = [
@@ -33,7 +33,9 @@ VARYING = [
 class Command:
     page: str
     line: int
+    chapter: str
     section: str
+    block: int
     prompt: str
     text: str
     shown: str
@@ -42,10 +44,12 @@ class Command:
 
 def read_commands(page):
     source = (ROOT / "docs/guides" / page).read_text()
-    section = None
+    chapter = section = None
     for piece in PIECE.finditer(source):
         if piece["heading"]:
             section = re.sub(r"^\d+\. ", "", piece["heading"])
+            if piece["level"] == "##":
+                chapter = section
             continue
         line = source.count("\n", 0, piece.start()) + 2
         language, *flags = piece["info"].split() or [""]
@@ -53,13 +57,14 @@ def read_commands(page):
         if language == "ini" and (file := FILE.match(text)):
             host, directory, name = file.groups()
             save = f"mkdir -p {directory}\ncat >{directory}/{name} <<'END'\n{text}END\n"
-            yield Command(page, line, section, f"{host}#", save, "", ())
+            yield Command(page, line, chapter, section, line, f"{host}#", save, "", ())
         elif language == "console":
             prompts = list(COMMAND.finditer(text))
             for prompt, following in zip(prompts, [*prompts[1:], None]):
                 shown = text[prompt.end() : following and following.start()]
                 offset = text.count("\n", 0, prompt.start())
-                yield Command(page, line + offset, section, *prompt.groups(), shown, () if following else tuple(flags))
+                own_flags = () if following else tuple(flags)
+                yield Command(page, line + offset, chapter, section, line, *prompt.groups(), shown, own_flags)
 
 
 def generalise(text):
@@ -87,18 +92,24 @@ class Guide:
         self.output = ""
 
     @classmethod
-    def commands_not_followed(cls):
-        pages = sorted(path.name for path in (ROOT / "docs/guides").glob("*.md"))
+    def commands_not_followed(cls, except_pages):
+        pages = sorted({path.name for path in (ROOT / "docs/guides").glob("*.md")} - set(except_pages))
         return [command for page in pages for command in read_commands(page) if command not in cls.followed]
 
-    def follow(self, *sections, forgetting=None):
-        """Runs the commands below these headings, except those that start with `forgetting`."""
+    def follow(self, *sections, forgetting=None, by_hand=None):
+        """Runs the commands below these headings, except those that start with `forgetting`.
+
+        `by_hand` does what the page describes only in words, such as enlarging a disk, before its last block.
+        """
         self.output = ""
         for section in sections:
             commands = [command for command in self.commands if command.section == section]
             if not commands:
                 raise TutorialError(f"{self.page} has no commands below the heading '{section}'")
+            start_of_last_block = next(command for command in commands if command.block == commands[-1].block)
             for command in commands:
+                if by_hand and command is start_of_last_block:
+                    by_hand()
                 if not (forgetting and command.text.startswith(forgetting)):
                     self.run(command)
         return self
@@ -111,7 +122,7 @@ class Guide:
 
     def adapt(self, text):
         longest_first = sorted(self.words, key=len, reverse=True)
-        pattern = "|".join(rf"(?<![A-Za-z]){re.escape(word)}(?![A-Za-z])" for word in longest_first)
+        pattern = "|".join(rf"(?<![A-Za-z]){re.escape(word)}(?![A-Za-z0-9])" for word in longest_first)
         return re.sub(pattern, lambda word: self.look_up(word[0]), text)
 
     def look_up(self, word):

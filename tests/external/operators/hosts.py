@@ -1,7 +1,7 @@
 """Hosts for the story: containers with systemd on one network, which run throwaway copies of this machine's programs.
 
-Each replica has a host of its own, such as acme.example. All admin keys are on one further host, where each party has a
-user who can log in to the party's own hosts with SSH.
+Each party has a host for its replica, such as acme.example, and one for its Prometheus, such as acme-monitor.example. All
+admin keys are on one further host, where each party has a user who can log in to the party's own hosts with SSH.
 """
 
 import os
@@ -14,8 +14,10 @@ from pathlib import Path
 
 from tutorial import DEADLINE_SECONDS, Shell, TutorialError
 
-NAMES = ["acme", "bolt", "bolt-2", "cora", "dune", "dune-2", "echo", "fern", "admin"]
-ADDRESSES = {name: f"10.0.0.{number}" for number, name in enumerate(NAMES, 1)}
+PARTIES = ["acme", "bolt", "cora", "dune", "echo", "fern", "delta"]
+NAMES = ["acme", "bolt", "bolt-2", "cora", "cora-2", "dune", "dune-2", "echo", "fern", "delta", "admin"]
+NAMES += [f"{party}-monitor" for party in PARTIES]
+ADDRESSES = {name: f"10.0.0.{number}" for number, name in enumerate(NAMES, 1)} | {"stranger": "10.0.0.66"}
 OVERLAID = ["usr", "etc", "var/lib/dpkg"]
 
 SSH_SERVER = """[Service]
@@ -120,9 +122,9 @@ class Host:
         run("ip", "netns", "add", self.name)
         run("ip", "link", "add", self.name, "type", "veth", "peer", "name", "eth0", "netns", self.name)
         run("ip", "link", "set", self.name, "master", "lan", "up")
-        run("ip", "-netns", self.name, "address", "add", f"{self.address}/24", "dev", "eth0")
+        self.ip("address", "add", f"{self.address}/24", "dev", "eth0")
         for device in ("lo", "eth0"):
-            run("ip", "-netns", self.name, "link", "set", device, "up")
+            self.ip("link", "set", device, "up")
 
     def create_root(self, network):
         files = network.directory / "hosts" / self.name
@@ -143,6 +145,10 @@ class Host:
         unwanted = ["etc/systemd/system/*", "etc/profile.d/*", "etc/fstab", "etc/quorate", "usr/sbin/policy-rc.d"]
         run("sh", "-c", f"cd {root} && rm -rf {' '.join(unwanted)} usr/local/bin/quorate")
         return root
+
+    def ip(self, *arguments):
+        """Changes the host's network from outside, as its provider would."""
+        run("ip", "-netns", self.name, *arguments)
 
     def enter(self, user):
         """The start of a command line that runs a program on this host."""

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Follows the operators' guides on containers with systemd, under load and watched by Prometheus. Needs root.
 #
-# Usage: tests/external/operators/run.sh [--hold]                 the whole story, with what `cargo xtask dist` has built
-#        tests/external/operators/run.sh --binary FILE [--hold]   all but the upgrade, with this binary and the units in config
-#        tests/external/operators/run.sh --install                only installs the tools
+# Usage: tests/external/operators/run.sh [--hold] [CHAPTER...]                 with what `cargo xtask dist` has built
+#        tests/external/operators/run.sh --binary FILE [--hold] [CHAPTER...]   with this binary and the units in config
+#        tests/external/operators/run.sh --install                             only installs the tools
 #
+# By default, the packages get the whole story, and a binary the part that CI runs. The chapter `all` stands for the whole
+# story, and a wrong name lists the others. Each of them can run alone.
 # With --hold, the hosts keep running after the story has ended or failed, so that you can look around.
 # story.py tells the story, and guide.py explains how a page marks its commands.
 set -euo pipefail
@@ -17,7 +19,7 @@ if [[ -z ${QUORATE_IS_ISOLATED:-} ]]; then
     # Unlike OpenSSH's server, these packages start no service on this machine.
     from_debian dropbear:dropbear-bin /usr/lib/sftp-server:openssh-sftp-server scp:openssh-client rsync:rsync \
         podman:podman runc:runc /usr/lib/podman/netavark:netavark ip:iproute2 systemd-analyze:systemd \
-        curl:curl jq:jq etcdctl:etcd-client
+        curl:curl jq:jq etcdctl:etcd-client faketime:faketime
     unpack_from_debian prometheus promtool
     [[ ${1:-} != --install ]] || exit 0
     if [[ " $* " != *" --binary "* ]]; then

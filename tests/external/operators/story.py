@@ -1,21 +1,26 @@
 """The first year of a cluster, in which its operators follow the guides to the letter. run.sh starts this program.
 
 Each chapter causes a fault or has an errand, expects the right alert, and follows a guide. Afterwards, every acknowledged
-write must be there, and no alert may be left.
+write must be there, and no alert may be left. The chapters that are too slow for every commit are in drills.py.
 """
 
 import argparse
+import json
 import re
 import shutil
 import signal
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from alerts import accelerate, add_prometheus, expect_alert, expect_no_alert
+import alerts
+import drills
+from alerts import accelerate, add_prometheus, expect_alert, expect_no_alert, fired_within
+from coverage_of_runbooks import covers, require_coverage
 from guide import Guide
-from hosts import Host, Network, run, wait_until, write
+from hosts import ADDRESSES, PARTIES, Host, Network, run, wait_until, write
 from load import Load
 from tutorial import ROOT, TutorialError
 
@@ -26,11 +31,17 @@ OPEN_PROPOSAL = re.compile(r"^Open\. To approve it: quorate proposal approve (\S
 class Party:
     name: str
     host: Host
+    monitor: Host
     replica: int
 
     def playing(self, role):
         """The words to replace if this party follows a guide whose example is about `role`."""
-        return {role: self.name, f"{role}#": f"{self.host.name}#", f"{role}.example": f"{self.host.name}.example"}
+        return {
+            role: self.name,
+            f"{role}#": f"{self.host.name}#",
+            f"{role}.example": f"{self.host.name}.example",
+            ADDRESSES[role]: self.host.address,
+        }
 
 
 class Story:
@@ -41,7 +52,14 @@ class Story:
         self.load = None
         self.is_approving = False
         self.last_proposal = None
+        self.is_long = bool(options.chapters)
+        self.backed_up_batches = {}
+        self.highest_replica_id = 3
         self.prepare_image()
+        # Hosts boot in the background, so that the story seldom has to wait for one.
+        self.background = ThreadPoolExecutor(3)
+        self.booting = {}
+        self.boot("admin", *PARTIES[:4], *(f"{party}-monitor" for party in PARTIES[:4]))
         self.admin_machine = self.start_host("admin")
 
     # The hosts and their software.
@@ -74,8 +92,14 @@ class Story:
             shutil.copy(unit, tree / "usr/lib/systemd/system")
         run("dpkg-deb", "-Znone", "--build", tree, shelf / "quorate_previous.deb")
 
+    def boot(self, *names):
+        for name in names:
+            if name not in self.booting:
+                self.booting[name] = self.background.submit(self.network.start, name)
+
     def start_host(self, name):
-        host = self.network.start(name)
+        self.boot(name)
+        host = self.booting[name].result()
         if self.options.binary:
             host.run("systemd-sysusers && mkdir /etc/quorate")
         else:
@@ -84,10 +108,23 @@ class Story:
         return host
 
     def create_party(self, name, replica):
+        self.boot(name, f"{name}-monitor")
         self.admin_machine.run(f"useradd --create-home {name}")
         self.admin_machine.run("mkdir .ssh && ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519", user=name)
-        self.parties[name] = Party(name, self.start_host_of(name, name), replica)
+        self.parties[name] = Party(name, self.start_host_of(name, name), self.start_host_of(name, f"{name}-monitor"), replica)
         return self.parties[name]
+
+    def remove_party(self, name):
+        party = self.parties.pop(name)
+        self.network.destroy(party.host.name)
+        self.background.submit(self.network.destroy, party.monitor.name)
+
+    def others(self, *parties):
+        return [party for party in self.parties.values() if party not in parties]
+
+    def unused_replica_id(self):
+        self.highest_replica_id = max(self.highest_replica_id, *(party.replica for party in self.parties.values())) + 1
+        return self.highest_replica_id
 
     def start_host_of(self, party, name):
         host = self.start_host(name)
@@ -113,6 +150,20 @@ class Story:
         for more in [*(party.playing(role) for role, party in roles.items()), *words]:
             replaced.update(more)
         return Guide(page, replaced, self.open_shell, self.on_output)
+
+    def runbook(self, *words, **roles):
+        """The runbooks, in which each of the first four parties plays itself unless `roles` says otherwise."""
+        roles = {name: party for name, party in self.parties.items() if name in PARTIES[:4]} | roles
+        numbers = {f"{PARTIES.index(role)} ({role})": f"{party.replica} ({party.name})" for role, party in roles.items()}
+        guide = self.guide("runbooks.md", numbers, *words, **roles)
+        guide.open_shell = self.open_shell_for_runbook
+        return guide
+
+    def open_shell_for_runbook(self, prompt):
+        shell = self.open_shell(prompt)
+        if prompt.endswith("-admin$"):
+            shell.run("cd quorate\n")
+        return shell
 
     def open_shell(self, prompt):
         if prompt.endswith("-admin$"):
@@ -165,12 +216,28 @@ class Story:
         guide.follow("Start the services")
 
     def monitor(self, party):
-        guide = self.guide("monitoring.md", acme=party).follow("Install the alerts")
+        guide = self.guide("monitoring.md", acme=party).follow("Publish the metrics", "Install the alerts")
         if party.name != "acme":
-            party.host.run("sed -i '/job_name: quorate-gateway/,+2d' /etc/prometheus/prometheus.yml")
+            party.monitor.run("sed -i '/job_name: quorate-gateway/,+2d' /etc/prometheus/prometheus.yml")
         guide.follow("Start Prometheus")
 
-    def replace_machine(self, party, replica, words=()):
+    def copy_backups(self, party):
+        self.guide("backup.md", acme=party).follow("Copy the backups to another machine")
+
+    def replace_tls_key(self, party):
+        replica = self.unused_replica_id()
+        words = {
+            "replace 2": f"replace {party.replica}",
+            "--id 5": f"--id {replica}",
+            "replica-5": f"replica-{replica}",
+            "5 (cora)": f"{replica} ({party.name})",
+            "7101": str(7101 + replica),
+        }
+        self.guide("keys.md", words, cora=party).follow("The replica's TLS key")
+        party.replica = replica
+
+    def replace_machine(self, party, words=()):
+        replica = self.unused_replica_id()
         ids = {
             "replace 3": f"replace {party.replica}",
             "--id 4": f"--id {replica}",
@@ -189,6 +256,36 @@ class Story:
         self.back_up(party)
         self.monitor(party)
 
+    def replace_party(self, old, name, words=()):
+        """Follows the guide until the new party's replica runs. Returns the guide, and that party."""
+        self.parties.pop(old.name)
+        new = self.create_party(name, self.unused_replica_id())
+        founding = self.create_party_file(new)
+        self.send_file(f"{name}.party", name, "acme")
+        own_words = {"acme/12": lambda: self.last_proposal, "--replica 6": f"--replica {new.replica}"}
+        # Clients are numbered in the order of their admission, and the list includes the revoked ones.
+        clients = json.loads(self.as_admin("acme", "quorate client list -o json"))["clients"]
+        own_words["--client-id 5"] = f"--client-id {len(clients)}"
+        own_words["echo.party"] = f"{name}.party --replica {new.replica}"
+        guide = self.guide("members.md", own_words, words, dune=old, echo=new)
+
+        # The new party has no say in its own admission, because it is the last one in the list.
+        guide.follow("Propose the replacement")
+        new.host.receive(self.admin_file("acme", "config/cluster.toml"), "/etc/quorate")
+        guide.follow("Join the cluster")
+        self.start_replicas([founding])
+
+        wait_until("the old replica has stopped", lambda: old.host.run("systemctl show -P SubState quorate") != "dead\n")
+        self.parties[old.name] = old
+        self.remove_party(old.name)
+        self.back_up(new)
+        self.monitor(new)
+        return guide, new
+
+    def propose(self, party, command):
+        """Makes a change that is in no guide."""
+        self.approve(OPEN_PROPOSAL.search(self.as_admin(party, f"quorate {command} --admin-key keys/admin.key"))[1])
+
     def wait_until_healthy(self):
         def find_obstacle():
             status = self.as_admin("acme", "quorate status")
@@ -199,12 +296,41 @@ class Story:
     def expect_missing_replica(self, missing):
         innocent = self.parties.keys() - {missing}
         for name in innocent:
-            expect_alert(self.parties[name].host, "QuoratePeerMissing", f"of {missing} ", never_naming=innocent)
+            expect_alert(self.parties[name].monitor, "QuoratePeerMissing warning", f"of {missing} ", never_naming=innocent)
 
     def check(self):
         self.load.check()
         for party in self.parties.values():
-            expect_no_alert(party.host)
+            expect_no_alert(party.monitor)
+        if self.is_long:
+            # This stands for the cron job of each party.
+            for party in self.parties.values():
+                self.copy_backups(party)
+                self.require_whole_backup(party.name, "quorate")
+
+    def require_whole_backup(self, party, directory):
+        """The founders' first ledgers must keep every batch that has ever been copied, from the very first one."""
+        if party not in PARTIES[:4]:
+            return
+        verify = "quorate ledger verify $ledger --require-from 1 --config config/client.toml -o json || true"
+        script = f"cd {directory}\nfor ledger in $(find backup -name 00000000.ledger -printf '%h\\n'); do {verify}; done"
+        reports = self.admin_machine.run(f"({script}) | jq --slurp .", user=party)
+        reached = max((drills.last_batch(report) for report in json.loads(reports)), default=0)
+        cluster = self.admin_machine.run(f"grep ^cluster_id {directory}/config/client.toml", user=party)
+        if reached < self.backed_up_batches.get((party, cluster), 1):
+            raise TutorialError(f"the backup of {party} has lost history, and now reaches batch {reached}:\n{reports}")
+        self.backed_up_batches[party, cluster] = reached
+
+    def require_fair_alerts(self, chapter, seconds):
+        """The chapter's alerts must all have fired, and none may have blamed another party than the culprit."""
+        promised = getattr(chapter, "alerts", set())
+        if missing := promised - alerts.seen:
+            raise TutorialError(f"{chapter.__name__} has not seen {missing}")
+        for party in self.parties.values():
+            for labels in fired_within(party.monitor, seconds):
+                named = " ".join(labels.get(label, "") for label in ("name", "accused", "from"))
+                if set(PARTIES).intersection(re.findall(r"\w+", named)) - getattr(chapter, "culprits", set()):
+                    raise TutorialError(f"an alert of {party.name} has blamed an innocent party: {labels}")
 
     # The chapters.
 
@@ -230,33 +356,38 @@ class Story:
             self.back_up(party)
             self.monitor(party)
         self.guide("backup.md").follow("Copy the backups to another machine", "Verify the copies")
-        self.guide("monitoring.md").follow("Check the cluster from a client")
+        guide = self.guide("monitoring.md")
+        guide.words["CLIENT_ID"] = lambda: guide.printed(r"^ *(\d+) +acme-monitor ")
+        guide.follow("Create a client for the check", "Check the cluster from a client")
 
     def prepare_for_production(self):
         checks = ["Size the hosts", "Synchronise the clocks", "Protect the keys", "Check what each client may do"]
         if "/admin" in self.guide("production.md").follow(*checks).output:
             raise TutorialError("the founding has left an admin key on the replica's host")
 
+    @covers("Waiting proposal", "QuorateProposalWaiting warning")
     def overlook_a_proposal(self):
         self.is_approving = True
         guide = self.guide("proposals.md").follow("Propose the change")
         proposal = guide.printed(OPEN_PROPOSAL.pattern)
-        expect_alert(self.parties["bolt"].host, "QuorateProposalWaiting", proposal)
-        expect_no_alert(self.parties["acme"].host)
-        self.guide("runbooks.md", {"acme/7": proposal}).follow("Waiting proposal")
+        expect_alert(self.parties["bolt"].monitor, "QuorateProposalWaiting warning", proposal)
+        expect_no_alert(self.parties["acme"].monitor)
+        self.runbook({"acme/7": proposal}).follow("Waiting proposal")
         guide.words["acme/7"] = proposal
         guide.follow("Decline it")
-        expect_no_alert(self.parties["dune"].host)
+        expect_no_alert(self.parties["dune"].monitor)
         guide.follow("Approve it", "Approve offline", "Check the result")
         self.is_approving = False
 
+    @covers(blaming=["cora"])
     def renew_each_kind_of_key(self):
-        epoch = self.guide("keys.md").follow("Voting keys").printed(r"^epoch (\d+)")
-        if epoch != "2":
-            raise TutorialError(f"a change of a parameter and a renewal should lead to epoch 2, not {epoch}")
-        for section in ["Admin key", "First client", "An application's client", "The replica's TLS key"]:
+        before = int(re.search(r"^epoch (\d+)", self.as_admin("acme", "quorate member list"), re.M)[1])
+        epoch = int(self.guide("keys.md").follow("Voting keys").printed(r"^epoch (\d+)"))
+        if epoch != before + 1:
+            raise TutorialError(f"a renewal should lead from epoch {before} to the next one, not to {epoch}")
+        for section in ["Admin key", "First client", "An application's client"]:
             self.guide("keys.md").follow(section)
-        self.parties["cora"].replica = 5
+        self.replace_tls_key(self.parties["cora"])
 
     def lose_a_first_client(self):
         self.as_admin("dune", "rm keys/client*.key config/client.toml")
@@ -269,12 +400,12 @@ class Story:
         guide.follow("Install the new keys")
         self.as_admin("dune", "scp keys/client*.key root@dune.example:/etc/quorate/keys")
 
+    @covers(blaming=PARTIES)
     def upgrade_from_the_previous_release(self):
         # The guides describe this release, so the cluster was founded with it, and first has to roll back.
         for party in self.parties.values():
             self.wait_until_healthy()
             self.guide("upgrade.md", acme=party).follow("Roll back")
-            accelerate(party.host)
         self.load.check()
 
         upgraded = []
@@ -282,80 +413,90 @@ class Story:
             own_replica = {"verify 0": f"verify {party.replica}", "Replica 0": f"Replica {party.replica}"}
             guide = self.guide("upgrade.md", own_replica, acme=party)
             guide.follow("Before you begin", "Check that the cluster can spare your replica")
+            guide.words["FIRST"] = guide.printed(r"batch (\d+)")
             for replica in upgraded:
                 guide.words["NUMBER"] = str(replica)
-                guide.follow("Check the replicas that were upgraded before yours")
-            guide.follow("Install the release", "Verify your replica")
+                self.verify_upgrade(guide, "Check the replicas that were upgraded before yours")
+            guide.follow("Install the release")
+            accelerate(party.monitor)
+            party.monitor.run("systemctl reload prometheus")
+            self.verify_upgrade(guide, "Verify your replica")
             upgraded.append(party.replica)
-            accelerate(party.host)
-            party.host.run("systemctl reload prometheus")
+        guide.follow("If the check is inconclusive")
 
+    def verify_upgrade(self, guide, section):
+        try:
+            guide.follow(section)
+        except TutorialError as error:
+            # Under load, a replica may fetch a state while it restarts, and the guide then has another check.
+            if "it is unknown whether" not in str(error):
+                raise
+            guide.follow("If the check is inconclusive")
+
+    @covers("Gateway cannot serve", "QuorateGatewayCannotServe critical")
     def notice_a_refused_gateway(self):
         after_a_theft = {"rotate app app.request": "rotate app app.request --overlap 0s"}
         self.guide("keys.md", after_a_theft).follow("An application's client", forgetting="systemctl restart")
-        expect_alert(self.parties["acme"].host, "QuorateGatewayCannotServe", "127.0.0.1:742")
-        self.guide("runbooks.md").follow("Gateway cannot serve")
+        expect_alert(self.parties["acme"].monitor, "QuorateGatewayCannotServe critical", ":742")
+        self.runbook().follow("Gateway cannot serve")
 
+    @covers("Lost or restored disk", "QuorateReplicaDown critical", blaming=["bolt"])
     def recover_a_lost_disk(self):
         bolt = self.parties["bolt"]
         # The dying disk first makes the replica hang, which leaves its connections open.
         bolt.host.run("systemctl kill --signal STOP quorate")
         self.expect_missing_replica("bolt")
         bolt.host.run("systemctl kill --signal KILL quorate && rm -r /var/lib/quorate/log")
-        expect_alert(bolt.host, "QuorateReplicaDown")
-        self.guide("runbooks.md").follow("Lost or restored disk")
+        expect_alert(bolt.monitor, "QuorateReplicaDown critical")
+        self.runbook().follow("Lost or restored disk")
 
+    @covers("Faulty replica", "QuorateFaultyReplica warning", "QuorateFaultyReplica critical", blaming=["bolt"])
     def catch_a_lying_replica(self):
+        self.boot("bolt-2")
         bolt = self.parties["bolt"]
-        others = [party for party in self.parties.values() if party is not bolt]
+        others = self.others(bolt)
         innocent = [party.name for party in others]
+        if self.is_long:
+            take_over_replica(bolt.host, "forger")
+            for party in others:
+                expect_alert(party.monitor, "QuorateFaultyReplica warning", "bolt", never_naming=innocent)
 
         # Only acme has a gateway, so the others depend on their ledger followers to catch the liar. A follower sends a
         # request once a minute and at its start, and the story doesn't wait for that minute.
         take_over_replica(bolt.host, "client-liar")
         for party in others:
             party.host.run("systemctl restart quorate-ledger")
-            expect_alert(party.host, "QuorateWrongAnswers", "bolt", never_naming=innocent)
+            expect_alert(party.monitor, "QuorateFaultyReplica critical", ":740 has seen bolt", never_naming=innocent)
         take_over_replica(bolt.host, "double-voter")
         for party in others:
-            expect_alert(party.host, "QuorateFaultyReplica", "bolt", never_naming=innocent)
-        self.guide("runbooks.md").follow("Faulty replica")
+            expect_alert(party.monitor, "QuorateFaultyReplica critical", "replica 1 (bolt)", never_naming=innocent)
+        self.runbook().follow("Faulty replica")
 
         # The status shows the evidence until the other parties have dismissed it.
         self.network.destroy("bolt")
         status = {"3 (dune)  unreachable": "1 (bolt)  proven faulty", "healthy: all 4": "degraded: 4 of 4"}
-        self.replace_machine(bolt, 7, status)
+        self.replace_machine(bolt, status)
         for party in others:
-            self.guide("runbooks.md", acme=party).follow("Dismiss the evidence", "Wrong answers")
+            self.runbook(acme=party).follow("Dismiss the evidence", "Forget the wrong answers")
 
+    @covers("Replica down", "QuorateReplicaDown critical", "QuoratePeerMissing warning", blaming=["dune"])
     def replace_a_dead_machine(self):
+        self.boot("dune-2")
+        dune = self.parties["dune"]
         self.network.destroy("dune")
+        expect_alert(dune.monitor, "QuorateReplicaDown critical")
         self.expect_missing_replica("dune")
-        self.replace_machine(self.parties["dune"], 4)
+        self.replace_machine(dune)
 
+    @covers(blaming=["dune", "echo"])
     def replace_a_party(self):
-        policy = "quorate policy set contracts/ consent --parties acme,bolt,dune --needed 2 --admin-key keys/admin.key"
-        self.approve(OPEN_PROPOSAL.search(self.as_admin("acme", policy))[1])
+        self.boot("echo", "echo-monitor")
+        self.propose("acme", "policy set contracts/ consent --parties acme,bolt,dune --needed 2")
         self.agree_on_contract("dune", "first")
 
-        echo = self.create_party("echo", max(party.replica for party in self.parties.values()) + 1)
-        founding = self.create_party_file(echo)
-        self.send_file("echo.party", "echo", "acme")
-        # The four clients for backups have taken the numbers after the application's.
-        ids = {"--replica 6": f"--replica {echo.replica}", "--client-id 5": "--client-id 9"}
-        guide = self.guide("members.md", {"acme/12": lambda: self.last_proposal}, ids)
-        guide.follow("Propose the replacement")
-        echo.host.receive(self.admin_file("acme", "config/cluster.toml"), "/etc/quorate")
-        guide.follow("Join the cluster")
-        self.start_replicas([founding])
-
-        dune = self.parties.pop("dune")
-        wait_until("dune's replica has stopped", lambda: dune.host.run("systemctl show -P SubState quorate") != "dead\n")
-        self.network.destroy(dune.host.name)
+        guide, _ = self.replace_party(self.parties["dune"], "echo")
         guide.follow("Update the policies")
         self.agree_on_contract("echo", "second")
-        self.back_up(echo)
-        self.monitor(echo)
 
     def agree_on_contract(self, partner, value):
         request = self.as_admin("acme", f"quorate consent request --put contracts/fee {value}")
@@ -363,7 +504,7 @@ class Story:
         self.require_contract(value)
 
     def require_contract(self, value):
-        if (stored := self.as_admin("bolt", "quorate get contracts/fee").strip()) != value:
+        if (stored := self.as_admin("bolt", "quorate get contracts/fee || true").strip()) != value:
             raise TutorialError(f"the contract should be {value}, but is {stored}")
 
     def undo_a_deletion(self):
@@ -374,13 +515,15 @@ class Story:
         guide.words["LAST_GOOD_SEQ"] = lambda: str(int(guide.printed(rf"^(\d+)\*? +{revision} .*\(deleted\)")) - 1)
         guide.follow("Undo a mistake")
 
+    @covers(blaming=PARTIES)
     def restore_after_losing_the_quorum(self):
-        acme, bolt, cora, _ = self.parties.values()
-        self.network.destroy(self.parties.pop("echo").host.name)
+        self.boot("fern", "fern-monitor")
+        acme, bolt, cora, lost = self.parties.values()
+        contract = self.as_admin("bolt", "quorate get contracts/fee || true")
+        self.remove_party(lost.name)
         cora.host.run("systemctl kill --signal KILL quorate && rm -r /var/lib/quorate/*")
-        expect_alert(acme.host, "QuoratePeerMissing", "of echo ")
-        expect_alert(acme.host, "QuorateGatewayCannotServe")
-        expect_alert(acme.host, "QuorateNoProgress")
+        expect_alert(acme.monitor, "QuorateGatewayCannotServe critical")
+        expect_alert(acme.monitor, "QuorateReplicaNotReady critical")
 
         guides = {party.name: self.guide("restore.md", acme=party) for party in (acme, bolt, cora)}
         old_id = guides["acme"].follow("Stop the old cluster").printed(r'cluster_id = "(\w+)"')
@@ -388,7 +531,7 @@ class Story:
         guides["cora"].follow("Stop the old cluster")
         guides["acme"].follow("Save the surviving disks")
 
-        # echo is gone for good, so the other three invite fern.
+        # The fourth party is gone for good, so the other three invite fern.
         fern = self.create_party("fern", replica=3)
         guides["fern"] = self.guide("restore.md", acme=fern)
         self.admin_machine.run("mkdir -p old-quorate/config", user="fern")
@@ -408,45 +551,40 @@ class Story:
         self.start_replicas(founding_guides)
         for party in self.parties.values():
             self.back_up(party)
+        for party in (acme, bolt, cora):
+            self.guide("monitoring.md", acme=party).follow("Publish the metrics")
         self.monitor(fern)
         guides["acme"].follow("Reconnect the applications")
         verdicts = {f"The {kind} is": f"According to a restored cluster, ... the {kind} is" for kind in ("snapshot", "ledger")}
         self.guide("backup.md", verdicts).follow("Copy the backups to another machine", "Verify the copies")
         for guide in guides.values():
             guide.follow("Clean up")
-        self.require_contract("second")
-
-    def chapters(self):
-        """The chapters after the cluster is set up. Only the upgrade needs the packages."""
-        yield self.prepare_for_production
-        yield self.overlook_a_proposal
-        yield self.renew_each_kind_of_key
-        yield self.lose_a_first_client
-        if self.options.packages:
-            yield self.upgrade_from_the_previous_release
-        yield self.notice_a_refused_gateway
-        yield self.recover_a_lost_disk
-        yield self.catch_a_lying_replica
-        yield self.replace_a_dead_machine
-        yield self.replace_a_party
-        yield self.undo_a_deletion
-        yield self.restore_after_losing_the_quorum
+        self.require_contract(contract.strip())
+        if self.is_long:
+            for party in (acme, bolt, cora):
+                self.require_whole_backup(party.name, "old-quorate")
 
     def tell(self):
         start = time.monotonic()
 
         def read(chapter):
-            print(f"{time.monotonic() - start:4.0f} s: {chapter.__name__.replace('_', ' ')}")
-            chapter()
+            print(f"{time.monotonic() - start:4.0f} s: {chapter.__name__}")
+            chapter(self)
 
-        for chapter in [self.found_the_cluster, self.connect_an_application, self.back_up_and_monitor]:
+        for chapter in [Story.found_the_cluster, Story.connect_an_application, Story.back_up_and_monitor]:
             read(chapter)
         self.check()
-        for chapter in self.chapters():
+        for chapter in choose_chapters(self.options):
+            began = time.monotonic()
+            alerts.seen.clear()
             read(chapter)
             self.check()
-        if self.options.packages and (missed := Guide.commands_not_followed()):
-            raise TutorialError(f"the story never runs {', '.join(f'{command.page}:{command.line}' for command in missed)}")
+            if self.is_long:
+                self.require_fair_alerts(chapter, time.monotonic() - began)
+        if self.options.chapters == ["all"]:
+            needing_packages = [] if self.options.packages else ["install.md", "upgrade.md"]
+            if missed := Guide.commands_not_followed(except_pages=needing_packages):
+                raise TutorialError(f"the story never runs {', '.join(f'{command.page}:{command.line}' for command in missed)}")
         writes = len(self.load.acknowledged)
         print(f"{time.monotonic() - start:4.0f} s: the guides work as shown, and all {writes} acknowledged writes have survived")
 
@@ -460,6 +598,35 @@ class Story:
             print(f"To enter {host.name}:", *host.enter("root"), "bash --login")
         print("Press Ctrl-C to end.")
         signal.pause()
+
+
+CHAPTERS = [
+    Story.prepare_for_production,
+    Story.overlook_a_proposal,
+    Story.renew_each_kind_of_key,
+    Story.lose_a_first_client,
+    Story.upgrade_from_the_previous_release,
+    Story.notice_a_refused_gateway,
+    Story.recover_a_lost_disk,
+    *drills.WITH_THE_FOUNDERS,
+    Story.catch_a_lying_replica,
+    Story.replace_a_dead_machine,
+    Story.replace_a_party,
+    drills.lose_an_admin_key_to_a_thief,
+    Story.undo_a_deletion,
+    Story.restore_after_losing_the_quorum,
+]
+
+
+def choose_chapters(options):
+    """The chapters after the cluster is set up, in the order of the story. Only the upgrade needs the packages."""
+    possible = [chapter for chapter in CHAPTERS if options.packages or chapter is not Story.upgrade_from_the_previous_release]
+    if not options.chapters:
+        return [chapter for chapter in possible if chapter.__module__ != drills.__name__]
+    names = [chapter.__name__ for chapter in possible]
+    if unknown := set(options.chapters) - {"all", *names}:
+        sys.exit(f"there is no chapter {', '.join(unknown)}; choose among these:\n" + "\n".join(["all", *names]))
+    return [chapter for chapter in possible if {"all", chapter.__name__} & set(options.chapters)]
 
 
 def require_one_cluster(guides):
@@ -489,7 +656,14 @@ def main():
     for option in ["--directory", "--prometheus", "--binary", "--packages", "--previous"]:
         parser.add_argument(option, type=lambda path: Path(path).resolve())
     parser.add_argument("--hold", action="store_true")
+    parser.add_argument("--coverage", action="store_true")
+    parser.add_argument("chapters", nargs="*")
     options = parser.parse_args()
+    if options.coverage:
+        return require_coverage(CHAPTERS)
+    if options.packages and not options.chapters:
+        options.chapters = ["all"]
+    choose_chapters(options)
     for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(stop, lambda *_: sys.exit(130))
 

@@ -46,6 +46,7 @@ lint() {
         --set "image.repository=quorate,replica.id=0,replica.secret=keys")
     promtool check config config/prometheus/prometheus.yml
     promtool test rules config/prometheus/alerts.test.yml
+    PYTHONPATH=tests/external python3 -B tests/external/operators/story.py --coverage
     helm lint --strict --quiet "${chart[@]}"
     helm lint --strict --quiet "${chart[@]}" --set recover=true,podDisruptionBudget.enabled=true,podDisruptionBudget.minAvailable=3 \
         --set ledger.enabled=true,ledger.clientId=0,ledger.secret=keys,snapshots.enabled=true,snapshots.clientId=0,snapshots.secret=keys \
