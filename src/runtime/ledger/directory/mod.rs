@@ -27,6 +27,7 @@ use crate::file::{self, FileError, FileProblem, FileReader};
 use crate::format::FormatError;
 use quorate_core::crypto::ClusterId;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 const SUFFIX: &str = ".ledger";
@@ -38,16 +39,20 @@ fn segment_name(number: u64) -> String {
     format!("{number:08}{SUFFIX}")
 }
 
-/// Finds the ledger that a path stands for: the directory itself if it has segments, and otherwise
-/// its only subdirectory that has any.
+/// Finds the ledger that a path stands for: the only one among the directory itself and its
+/// subdirectories. We never choose among several, because an older one would pass for the whole
+/// history. A path that ends with `/.` names the segments in the directory itself.
 fn locate(directory: &Path) -> Result<PathBuf, FileError> {
     let is_ledger = |path: &Path| {
         !measure(path).is_err_and(|error| matches!(error.problem, FileProblem::NoSegments))
     };
-    if is_ledger(directory) {
-        return Ok(directory.to_owned());
-    }
     let mut ledgers = Vec::new();
+    if is_ledger(directory) {
+        if directory.to_string_lossy().ends_with("/.") {
+            return Ok(directory.to_owned());
+        }
+        ledgers.push(OsString::from("."));
+    }
     for entry in directory.read_dir().map_err(|error| FileError::new(directory, error))? {
         let entry = entry.map_err(|error| FileError::new(directory, error))?;
         if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_ledger(&entry.path()) {
@@ -57,6 +62,7 @@ fn locate(directory: &Path) -> Result<PathBuf, FileError> {
     ledgers.sort();
     match &ledgers[..] {
         [] => Err(FileError::new(directory, FileProblem::NoSegments)),
+        [only] if only == "." => Ok(directory.to_owned()),
         [only] => Ok(directory.join(only)),
         _ => Err(FileError::new(directory, FileProblem::SeveralLedgers(ledgers))),
     }

@@ -108,7 +108,15 @@ fn ledger_without_a_subdirectory_is_continued_in_place() {
     fs::rename(locate(temporary.path()).expect("a ledger"), &of_release_0_7).expect("moved");
     append(&mut appender(&of_release_0_7), 2);
     assert_eq!(count(&of_release_0_7).ok(), Some(5));
-    assert_eq!(locate(&of_release_0_7).ok(), Some(of_release_0_7));
+    assert!(of_release_0_7.join("00000002.ledger").exists());
+
+    // In a backup, it must not hide the ledger of a later host.
+    let host = tempfile::tempdir().expect("a directory");
+    append(&mut appender(host.path()), 1);
+    let later = locate(host.path()).expect("a ledger");
+    fs::rename(later, of_release_0_7.join("begun-later")).expect("moved");
+    assert!(matches!(count(&of_release_0_7), Err(FileProblem::SeveralLedgers(_))));
+    assert_eq!(count(&of_release_0_7.join(".")).ok(), Some(5));
 }
 
 #[test]
