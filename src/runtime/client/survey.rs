@@ -107,8 +107,10 @@ pub async fn party_bytes(client: &Client, timeout: Duration) -> Option<u64> {
     let epoch = current_epoch(client);
     let committee = epoch.committee();
     let survey = Survey { endpoint: client.endpoint.clone()?, epoch: Mutex::new(epoch), timeout };
+    // Among the first quorum, a faulty replica and a slow one could hide the latest writes. Health
+    // checks wait for this, so the others get only a moment.
     let answers: Responses<Timed<NodeStatus>> =
-        survey.ask(ClientQuery::Status, Duration::ZERO).await;
+        survey.ask(ClientQuery::Status, Duration::from_millis(200)).await;
     let of_members = answers.into_iter().filter(|(id, _)| committee.has(*id));
     let reported = of_members.filter_map(|(_, answer)| answer.ok()?.response.party_bytes);
     highest_credible(reported, committee.faults())

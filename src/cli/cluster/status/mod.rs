@@ -78,7 +78,7 @@ impl ShowStatus {
             let client = globals.client_builder()?.timeout(probe_timeout).connect().await?;
             loop {
                 let checkup = observer.check(&client, query.clone(), probe_timeout).await;
-                let requests = if service == Service::Store && checkup.health.is_available() {
+                let requests = if service == Service::Store && checkup.health.is_probe_executed {
                     open_change_requests(&client, probe_timeout).await
                 } else {
                     Vec::new()
