@@ -37,6 +37,9 @@ tests:
       - { series: 'quorate_peer_connected{instance="sees-outage",name="cora"}', values: 0x30 }
       - { series: 'quorate_peer_connected{instance="sees-outage",name="bolt"}', values: 1x30 }
       - { series: 'quorate_peer_connected{instance="sees-outage",name="dune"}', values: 1x30 }
+      - { series: 'quorate_peer_connected{instance="sees-two-outages",name="bolt"}', values: 1x30 }
+      - { series: 'quorate_peer_connected{instance="sees-two-outages",name="cora"}', values: 0x30 }
+      - { series: 'quorate_peer_connected{instance="sees-two-outages",name="dune"}', values: 0x30 }
       - { series: 'quorate_is_ready{instance="hiccup"}', values: 1x19 0 1x10 }
     promql_expr_test:
       - expr: *firing
@@ -47,17 +50,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateReplicaNotReady",severity="critical",instance="full-disk"}', value: 1 }
           - { labels: '{alertname="QuoratePeerMissing",severity="warning",instance="sees-outage"}', value: 1 }
+          - { labels: '{alertname="QuoratePeerMissing",severity="warning",instance="sees-two-outages"}', value: 2 }
   - name: a slow cluster
     interval: 1m
     input_series:
-      - { series: 'quorate_long_waits_total{instance="long-waits"}', values: 0+5x30 }
+      - { series: 'quorate_long_waits_total{instance="long-waits"}', values: 0x3 0+5x30 }
       - { series: 'quorate_long_waits_total{instance="one-long-wait"}', values: 0x8 9x30 }
-      - { series: 'quorate_view_changes_requested_total{instance="timeouts",cause="deadline"}', values: 0+1x30 }
+      - { series: 'quorate_view_changes_requested_total{instance="timeouts",cause="deadline"}', values: 0x9 1+1x30 }
       - { series: 'quorate_view_changes_requested_total{instance="one-timeout",cause="deadline"}', values: 0 1x30 }
       - { series: 'quorate_view_changes_requested_total{instance="hand-overs",cause="end_of_term"}', values: 0+1x30 }
-      - { series: 'quorate_execution_lag{instance="behind"}', values: 1001x30 }
+      - { series: 'quorate_execution_lag{instance="behind"}', values: 0x9 1001x30 }
       - { series: 'quorate_execution_lag{instance="nearly-behind"}', values: 1000x30 }
-      - { series: 'quorate_execution_lag{instance="caught-up"}', values: 0x9 5000 0x20 }
+      - { series: 'quorate_execution_lag{instance="caught-up"}', values: 0x12 5000 0x5 5000 0x20 }
     promql_expr_test:
       - expr: *firing
         eval_time: 10m
@@ -131,6 +135,8 @@ tests:
       - { series: 'quorate_disk_unrepaired{instance="unrepaired"}', values: 0x39 1x80 }
       - { series: 'quorate_disk_unrepaired{instance="brief"}', values: 1x5 0x120 }
       - { series: 'quorate_disk_repairs_total{instance="repaired"}', values: 0x39 1x80 }
+      - { series: 'quorate_disk_repairs_total{instance="repaired-at-start"}', values: _x45 1x80 }
+      - { series: 'quorate_start_time_seconds{instance="repaired-at-start"}', values: _x45 2700x80 }
       - { series: 'quorate_disk_archive_gaps{instance="gap-and-restart"}', values: 0x39 1x39 0x4 1x40 }
       - { series: 'quorate_disk_archive_gaps{instance="second-gap"}', values: 0x39 1x59 2x20 }
     promql_expr_test:
@@ -139,6 +145,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateDiskDamage",severity="critical",instance="unrepaired"}', value: 1 }
           - { labels: '{alertname="QuorateDiskDamage",severity="warning",instance="repaired"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskDamage",severity="warning",instance="repaired-at-start"}', value: 1 }
           - { labels: '{alertname="QuorateDiskDamage",severity="warning",instance="gap-and-restart"}', value: 1 }
           - { labels: '{alertname="QuorateDiskDamage",severity="warning",instance="second-gap"}', value: 1 }
       - expr: *firing

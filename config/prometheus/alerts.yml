@@ -22,9 +22,9 @@ groups:
           summary: "Your replica {{ $labels.instance }} runs, but does not serve clients."
           runbook_url: docs/guides/runbooks.md#replica-not-ready
       # A party may scrape only its own replica, so this is how it learns of the others' outages. A replica that
-      # hears too few peers for a quorum may well be at fault itself, so it blames nobody, and is "not ready" instead.
+      # hears no peer at all is probably at fault itself, so it blames nobody, and is "not ready" instead.
       - alert: QuoratePeerMissing
-        expr: quorate_peer_connected == 0 and on (job, instance) avg by (job, instance) (quorate_peer_connected) > 0.6
+        expr: quorate_peer_connected == 0 and on (job, instance) quorate_peer_connected == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -34,10 +34,9 @@ groups:
       # metrics shows who is at fault, so the alert names nobody.
       - alert: QuorateSlowCluster
         expr: |
-          increase(quorate_long_waits_total[10m]) > 0
+          min_over_time(increase(quorate_long_waits_total[10m])[12m:]) > 0
           or sum without (cause) (increase(quorate_view_changes_requested_total{cause=~"silence|deadline"}[1h])) > 5
-          or max_over_time(quorate_execution_lag[7m]) > 1000
-        for: 12m
+          or min_over_time(quorate_execution_lag[5m]) > 1000
         labels: { severity: warning }
         annotations:
           summary: "Requests keep waiting for seconds at {{ $labels.instance }}, or that replica is far behind."
@@ -87,10 +86,11 @@ groups:
           summary: "Your replica {{ $labels.instance }} has less than 1 GiB of free disk space."
           runbook_url: docs/guides/runbooks.md#full-or-read-only-disk
       # A gap in the archive remains until its segment is dropped, and is found again after each restart. So only a
-      # gap that is new counts.
+      # gap that is new counts. A repair at the start may come before the first scrape, where `increase` would miss it.
       - alert: QuorateDiskDamage
         expr: |
           increase(quorate_disk_repairs_total[30m]) > 0
+          or quorate_disk_repairs_total > 0 and time() - quorate_start_time_seconds < 1800
           or quorate_disk_archive_gaps > 0 unless quorate_disk_archive_gaps <= max_over_time(quorate_disk_archive_gaps[1d] offset 30m)
           or changes(quorate_disk_scrubs_total[1d]) == 0 and quorate_disk_scrubs_total offset 1d
         labels: { severity: warning }

@@ -11,10 +11,7 @@ from hosts import wait_until, write
 SPEED = 30
 MILLISECONDS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 DURATION = re.compile(r"(for: |offset |_interval: |\[)(\d+)([smhd])\b")
-AGE_IN_SECONDS = re.compile(r"(_time_seconds > )(\d+)")
-
-# In accelerated time, the slow requests of any outage keep this alert pending for a while. That is not worth waiting for.
-IGNORED = "pending QuorateSlowCluster"
+AGE_IN_SECONDS = re.compile(r"(_time_seconds [<>] )(\d+)")
 
 # The alerts that have fired since the chapter began, each with its severity.
 seen = set()
@@ -47,11 +44,10 @@ def evaluate(host, expression):
 
 def active_alerts(host):
     """Lines such as `firing QuoratePeerMissing warning: The replica of dune ...`. Pending alerts are included."""
-    lines = (
+    return [
         f"{alert['state']} {alert['labels']['alertname']} {alert['labels']['severity']}: {alert['annotations']['summary']}"
         for alert in query(host, "alerts")["alerts"]
-    )
-    return [line for line in lines if not line.startswith(IGNORED)]
+    ]
 
 
 def expect_alert(host, alert, naming="", never_naming=()):

@@ -164,14 +164,15 @@ def cut_off_a_replica(story):
         raise TutorialError(f"cora's own fault has blamed another party: {blamed}")
 
 
-@covers("No progress", "QuorateReplicaNotReady critical", "QuorateGatewayCannotServe critical")
+@covers("No progress", "QuorateReplicaNotReady critical", "QuorateGatewayCannotServe critical", blaming=PARTIES)
 def partition_the_network(story):
     hosts = [party.host for party in story.parties.values()]
     cut_links("add", hosts[:2], hosts[2:])
     for party in story.parties.values():
         expect_alert(party.monitor, "QuorateReplicaNotReady critical")
     expect_alert(story.parties["acme"].monitor, "QuorateGatewayCannotServe critical")
-    story.runbook().follow("No progress", by_hand=lambda: cut_links("delete", hosts[:2], hosts[2:]))
+    # The status sorts the replicas by their IDs, which earlier chapters may have changed.
+    story.runbook({"{2 (cora), 3 (dune)}": "{...(cora)...}"}).follow("No progress", by_hand=lambda: cut_links("delete", hosts[:2], hosts[2:]))
 
 
 @covers("Clock skew", "QuorateClockSkew warning", blaming=["cora"])
@@ -349,7 +350,7 @@ def forget_to_mount_two_volumes(story):
         for party in without_key():
             story.runbook(bolt=party).follow("When all volumes are back")
         for party in careless:
-            party.host.run("rm -rf /var/lib/interim-replica")
+            party.host.run("rm -rf /var/lib/interim-replica.*")
         story.check()
     story.propose("acme", "config set recovery_spacing=10m")
 
@@ -427,7 +428,7 @@ def clone_a_replica(story):
     """)
     for party in story.others(cora):
         expect_alert(party.monitor, "QuorateImpersonatedReplica critical")
-    # The copy keeps running, as that of a thief would.
+    # Nobody finds the copy, so it keeps running.
     story.runbook().follow("Impersonated replica", by_hand=lambda: story.replace_tls_key(cora))
     story.check()
     cora.host.run("systemctl stop quorate-clone || true")
@@ -447,7 +448,8 @@ def lose_two_addresses(story):
     for number, party in [(2, cora), (3, dune)]:
         ids[f'{number} = "'] = f'{party.replica} = "'
         ids[f"move {number}"] = f"move {party.replica}"
-    for party in story.parties.values():
+    # acme takes this step twice, as if it had mistyped an address.
+    for party in [story.parties["acme"], *story.parties.values()]:
         story.runbook(ids, acme=party).follow("Tell the processes")
     # The application must work again before any party has approved anything.
     story.wait_until_healthy()

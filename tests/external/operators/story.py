@@ -313,7 +313,7 @@ class Story:
         if party not in PARTIES[:4]:
             return
         verify = "quorate ledger verify $ledger --require-from 1 --config config/client.toml -o json || true"
-        script = f"cd {directory}\nfor ledger in $(find backup -name 00000000.ledger -printf '%h\\n'); do {verify}; done"
+        script = f"cd {directory}\nfor ledger in $(find backup -name 00000000.ledger -printf '%h/.\\n'); do {verify}; done"
         reports = self.admin_machine.run(f"({script}) | jq --slurp .", user=party)
         reached = max((drills.last_batch(report) for report in json.loads(reports)), default=0)
         cluster = self.admin_machine.run(f"grep ^cluster_id {directory}/config/client.toml", user=party)
