@@ -446,7 +446,7 @@ def lose_two_addresses(story):
 
     ids = {}
     for number, party in [(2, cora), (3, dune)]:
-        ids[f'{number} = "'] = f'{party.replica} = "'
+        ids[rf"\n{number} ="] = rf"\n{party.replica} ="
         ids[f"move {number}"] = f"move {party.replica}"
     # acme takes this step twice, as if it had mistyped an address.
     for party in [story.parties["acme"], *story.parties.values()]:
