@@ -28,8 +28,13 @@ def add_prometheus(package, image):
 
 def accelerate(host):
     """Divides all durations in the installed rules and their configuration by one factor."""
+
+    def shorten(span):
+        # Scraping more often than each second would take much of the machine.
+        return f"{span[1]}{max(int(span[2]) * MILLISECONDS[span[3]] // SPEED, 1_000)}ms"
+
     for file in host.path("/usr/share/quorate/prometheus").glob("*.yml"):
-        text = DURATION.sub(lambda span: f"{span[1]}{int(span[2]) * MILLISECONDS[span[3]] // SPEED}ms", file.read_text())
+        text = DURATION.sub(shorten, file.read_text())
         file.write_text(AGE_IN_SECONDS.sub(lambda age: f"{age[1]}{int(age[2]) / SPEED}", text))
 
 
@@ -74,7 +79,8 @@ def expect_no_alert(host):
     def find_obstacle():
         # Before its first scrape and evaluation, Prometheus has no alerts either.
         has_evaluated = all(group["evaluationTime"] for group in query(host, "rules")["groups"])
-        has_scraped = evaluate(host, "quorate_is_ready")
-        return active_alerts(host) if has_evaluated and has_scraped else "it has no data yet"
+        has_scraped = all(target["health"] == "up" for target in query(host, "targets")["activeTargets"])
+        has_scraped = has_scraped and evaluate(host, "quorate_is_ready")
+        return active_alerts(host) or (not (has_evaluated and has_scraped) and "it has no data yet")
 
     wait_until(f"all alerts on {host.name} have cleared", find_obstacle)

@@ -478,6 +478,8 @@ class Story:
         self.replace_machine(bolt, status)
         for party in others:
             self.runbook(acme=party).follow("Dismiss the evidence", "Forget the wrong answers")
+        if json.loads(bolt.host.run(f"curl -s {bolt.host.address}:7200/evidence")):
+            self.runbook(acme=bolt).follow("Dismiss the evidence")
 
     @covers("Replica down", "QuorateReplicaDown critical", "QuoratePeerMissing warning", blaming=["dune"])
     def replace_a_dead_machine(self):
