@@ -15,20 +15,17 @@ CONFIG = "/etc/quorate/config/replica.toml"
 ETCDCTL = "etcdctl --endpoints unix:///run/quorate-gateway/gateway.sock --command-timeout 60s"
 VOLUME = "/var/volume"
 
-# Makes each replica sign one handshake after another, at hardly any cost to the sender.
-FLOOD = """
-import contextlib, socket, ssl, sys, threading
-outgoing = ssl.MemoryBIO()
-with contextlib.suppress(ssl.SSLWantReadError):
-    ssl._create_unverified_context().wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
-hello = outgoing.read()
-def flood(host, port):
-    while True:
-        with contextlib.suppress(OSError), socket.create_connection((host, port), 2) as connection:
-            connection.sendall(hello)
+# Sends an endless ClientHello in TLS records of one byte each. Unlike a flood of connections, this is one even on a slow machine.
+FLOOD = r"""
+import contextlib, socket, sys, time
+message = b"\x01\x00\xff\x00" + bytes(0xFF00)
+records = b"".join(b"\x16\x03\x01\x00\x01" + bytes([byte]) for byte in message)
+while True:
+    for address in sys.argv[1:]:
+        with contextlib.suppress(OSError), socket.create_connection(address.split(":"), 2) as connection:
+            connection.sendall(records)
             connection.recv(1)
-for address in sys.argv[1:] * 16:
-    threading.Thread(target=flood, args=address.split(":")).start()
+    time.sleep(0.5)
 """
 
 
