@@ -324,9 +324,10 @@ def forget_to_mount_a_volume(story):
         story.runbook({"DEVICE": f"--bind {VOLUME}/data"}).follow("If the volume just isn't mounted")
 
 
-@covers("Lost or restored disk", "QuorateReplicaNotReady critical", blaming=["bolt", "cora"])
+@covers("Lost or restored disk", "QuorateReplicaNotReady critical", blaming=["acme", "cora"])
 def forget_to_mount_two_volumes(story):
-    careless = [story.parties["bolt"], story.parties["cora"]]
+    # The other two may have lost a disk in an earlier chapter, which would double their wait for a key.
+    careless = [story.parties["acme"], story.parties["cora"]]
     # Unlike the alerts, the ten minutes for which a replica waits for its second new key can only be shortened by a proposal.
     story.propose("acme", "config set recovery_spacing=1m")
     with volume(story, *careless):
