@@ -52,6 +52,7 @@ class Story:
         self.load = None
         self.is_approving = False
         self.last_proposal = None
+        self.contract = None
         self.is_long = bool(options.chapters)
         self.backed_up_batches = {}
         self.highest_replica_id = 3
@@ -504,9 +505,10 @@ class Story:
         request = self.as_admin("acme", f"quorate consent request --put contracts/fee {value}")
         self.as_admin(partner, f"quorate consent approve {re.search(r'request ([0-9]+)', request)[1]}")
         self.require_contract(value)
+        self.contract = value
 
     def require_contract(self, value):
-        if (stored := self.as_admin("bolt", "quorate get contracts/fee || true").strip()) != value:
+        if (stored := self.as_admin("bolt", "quorate get contracts/fee").strip()) != value:
             raise TutorialError(f"the contract should be {value}, but is {stored}")
 
     def undo_a_deletion(self):
@@ -521,9 +523,9 @@ class Story:
     def restore_after_losing_the_quorum(self):
         self.boot("fern", "fern-monitor")
         acme, bolt, cora, lost = self.parties.values()
-        contract = self.as_admin("bolt", "quorate get contracts/fee || true")
         self.remove_party(lost.name)
         cora.host.run("systemctl kill --signal KILL quorate && rm -r /var/lib/quorate/*")
+        expect_alert(acme.monitor, "QuoratePeerMissing warning", f"of {lost.name} ")
         expect_alert(acme.monitor, "QuorateGatewayCannotServe critical")
         expect_alert(acme.monitor, "QuorateReplicaNotReady critical")
 
@@ -561,7 +563,8 @@ class Story:
         self.guide("backup.md", verdicts).follow("Copy the backups to another machine", "Verify the copies")
         for guide in guides.values():
             guide.follow("Clean up")
-        self.require_contract(contract.strip())
+        if self.contract:
+            self.require_contract(self.contract)
         if self.is_long:
             for party in (acme, bolt, cora):
                 self.require_whole_backup(party.name, "old-quorate")
