@@ -78,7 +78,9 @@ impl ShowStatus {
             let client = globals.client_builder()?.timeout(probe_timeout).connect().await?;
             loop {
                 let checkup = observer.check(&client, query.clone(), probe_timeout).await;
-                let requests = if service == Service::Store && checkup.health.is_probe_executed {
+                let health = &checkup.health;
+                let serves_reads = health.is_available() || health.verdict == HealthVerdict::Full;
+                let requests = if service == Service::Store && serves_reads {
                     open_change_requests(&client, probe_timeout).await
                 } else {
                     Vec::new()

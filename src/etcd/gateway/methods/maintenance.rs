@@ -66,9 +66,9 @@ impl Gateway {
     }
 
     async fn size(&self) -> Result<Size, Status> {
-        let (size, recent) = tokio::join!(size(self.0.client.client()), self.recent_size());
-        let size = size.map_err(|error| errors::of(&error))?;
-        Ok(Size { is_party_full: recent.is_some_and(|recent| recent.is_party_full), ..size })
+        let is_party_full =
+            async { self.recent_size().await.is_some_and(|size| size.is_party_full) };
+        size(self.0.client.client(), is_party_full).await.map_err(|error| errors::of(&error))
     }
 
     fn serving_status(is_healthy: bool) -> hc::HealthCheckResponse {

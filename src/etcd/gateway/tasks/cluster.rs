@@ -66,7 +66,10 @@ pub(super) async fn ask(client: KeyValueClient, question: Question, asker: Asker
         }
         Question::Reached => reached(client.client()).await,
         Question::Probe => Ok(Box::pin(probe_with_size(client.client())).await),
-        Question::Size => Box::pin(size_with_party(client.client())).await.map(Reply::Size),
+        Question::Size => {
+            let client = client.client();
+            Box::pin(size(client, is_party_full(client))).await.map(Reply::Size)
+        }
         Question::Inquire => Ok(Box::pin(inquire(client.client())).await),
     };
     asker.reply(reply);
@@ -107,7 +110,7 @@ async fn watch(client: &KeyValueClient, topic: Topic, asker: &Asker) {
 async fn probe_with_size(client: &Client) -> Reply {
     let (is_executed, size) = tokio::join!(
         probe(client, MAX_REQUEST_WAIT),
-        timeout(MAX_REQUEST_WAIT, size_with_party(client))
+        timeout(MAX_REQUEST_WAIT, size(client, is_party_full(client)))
     );
     Reply::Probed { is_executed, size: size.ok().and_then(Result::ok) }
 }
@@ -123,16 +126,20 @@ async fn inquire(client: &Client) -> Reply {
 
 /// Only the replicas' status tells a client how much its party has stored. Asking for it takes a
 /// new connection to each replica, so only the machine does that, at a limited rate.
-async fn size_with_party(client: &Client) -> Result<Size, Error> {
-    let (size, used) = tokio::join!(size(client), party_bytes(client, MAX_REQUEST_WAIT / 2));
+async fn is_party_full(client: &Client) -> bool {
+    let used = party_bytes(client, MAX_REQUEST_WAIT / 2).await;
     let quota = current_epoch(client).parameters.party_quota();
-    Ok(Size { is_party_full: used.is_some_and(|bytes| is_data_full(bytes, quota)), ..size? })
+    used.is_some_and(|bytes| is_data_full(bytes, quota))
 }
 
-/// The size of the whole store, without a look at the party's quota.
-pub(crate) async fn size(client: &Client) -> Result<Size, Error> {
+/// Reads the size of the store while the caller finds out about the party's quota.
+pub(crate) async fn size(
+    client: &Client,
+    is_party_full: impl Future<Output = bool>,
+) -> Result<Size, Error> {
     let query = KvOperation::Size.to_bytes().into();
-    let answers = client.read_each(query).await?;
+    let (answers, is_party_full) = tokio::join!(client.read_each(query), is_party_full);
+    let answers = answers?;
     let mut revisions = Vec::new();
     let mut sizes = Vec::new();
     for result in &answers.results {
@@ -146,5 +153,5 @@ pub(crate) async fn size(client: &Client) -> Result<Size, Error> {
     let revision = answers.reached(revisions).ok_or(Error::Unreadable)?;
     let data_bytes = answers.reached(sizes).ok_or(Error::Unreadable)?;
     let quota_bytes = current_epoch(client).parameters.data_bytes;
-    Ok(Size { revision, data_bytes, quota_bytes, is_party_full: false })
+    Ok(Size { revision, data_bytes, quota_bytes, is_party_full })
 }

@@ -1,6 +1,6 @@
 //! Removes the copies of a secret that no destructor knows about.
 
-/// Several times the stack that signing takes. Clearing it costs about a hundredth of a signature.
+/// Several times the stack that signing takes.
 const STACK_BYTES: usize = 32 << 10;
 
 /// Runs code that handles a secret, and then clears the stack that it has used.
