@@ -355,7 +355,9 @@ class Story:
     def back_up_and_monitor(self):
         for party in self.parties.values():
             self.back_up(party)
-            self.monitor(party)
+        # Prometheus waits five seconds before its first scrape, so the parties start theirs at the same time.
+        with ThreadPoolExecutor(len(self.parties)) as operators:
+            list(operators.map(self.monitor, self.parties.values()))
         self.guide("backup.md").follow("Copy the backups to another machine", "Verify the copies")
         guide = self.guide("monitoring.md")
         guide.words["CLIENT_ID"] = lambda: guide.printed(r"^ *(\d+) +acme-monitor ")
