@@ -66,6 +66,12 @@ class TerminalShell(Shell):
     def type(self, text):
         os.write(self.keyboard, text.encode())
 
+    def __del__(self):
+        # The whole story opens hundreds of shells, and `select` cannot wait for a file descriptor above 1023.
+        self.bash.stdin.close()
+        self.bash.stdout.close()
+        os.close(self.keyboard)
+
 
 class Network:
     """Starts hosts. The files below `image` are added to those of each host."""
