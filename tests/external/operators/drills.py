@@ -305,11 +305,13 @@ def damage_some_files(story):
     reach_checkpoint(story)
     with settings(story, [cora], {"testing": 'scrub_interval = "1s"'}), volume(story, cora):
         fill_volume(cora.host)
-        cora.host.run("""
-            find /var/lib/quorate -type f -printf '%s %p\\n' >files
-            file=$(grep -v /log/ files | sort --numeric-sort | tail -n 1 | cut -d ' ' -f 2)
-            printf rust | dd of=$file bs=1 seek=5000 conv=notrunc
-        """)
+        # A file may hold overwritten values, whose damage does not count. So each page of the saved state gets some.
+        data = cora.host.path("/var/lib/quorate")
+        for file in [data / "states.redb", *data.glob("values/*.pack")]:
+            with open(file, "r+b") as damaged:
+                for offset in range(4100, file.stat().st_size - 4, 4096):
+                    damaged.seek(offset)
+                    damaged.write(b"rust")
         expect_alert(cora.monitor, "QuorateDiskDamage critical")
         story.runbook().follow("Damaged files", by_hand=lambda: empty_volume(cora.host))
         expect_alert(cora.monitor, "QuorateDiskDamage warning")
