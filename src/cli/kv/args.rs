@@ -30,11 +30,11 @@ pub struct KeyAndValue {
     /// The key; omit it with --key-hex
     #[arg(required_unless_present = "key_hex")]
     key: Option<OsString>,
-    /// The new value, or - to read it from standard input
+    /// The new value, or - to read it from standard input; write -- before a value that begins with -
     #[arg(
         required_unless_present = "key_hex",
         conflicts_with = "key_hex",
-        allow_hyphen_values = true
+        allow_negative_numbers = true
     )]
     value: Option<OsString>,
     /// The key in hexadecimal, for binary keys
