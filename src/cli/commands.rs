@@ -153,11 +153,11 @@ pub fn store_definition() -> Command {
         .version(env!("CARGO_PKG_VERSION"))
 }
 
-fn service_definition(name: &'static str) -> Command {
+fn service_definition(name: &'static str, version: &'static str) -> Command {
     let command = ServiceCommand::augment_subcommands(Command::new(name));
     help::complete(Globals::augment_args(command))
         .about("A replicated service that tolerates Byzantine faults")
-        .version(concat!("(Quorate ", env!("CARGO_PKG_VERSION"), ")"))
+        .version(version)
 }
 
 /// Parses the command line. Exits after a usage error, and after printing the help.
@@ -218,10 +218,12 @@ pub fn run_service(service: Arc<dyn RawService>) -> ExitCode {
         let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
         path.file_name().map_or("quorate".into(), |name| name.to_string_lossy().into_owned())
     });
-    let (command, globals) = parse(service_definition(name));
+    let own_version = service.version().unwrap_or_default();
+    let version = &*format!("{own_version} (Quorate {})", env!("CARGO_PKG_VERSION")).leak();
+    let (command, globals) = parse(service_definition(name, version));
     let result = match command {
         ServiceCommand::Cluster(command) => command.run(&globals, service, ("status", "")),
-        ServiceCommand::Completions(command) => command.run(service_definition(name)),
+        ServiceCommand::Completions(command) => command.run(service_definition(name, version)),
     };
     Failure::exit_code(result, globals.output())
 }

@@ -2,8 +2,10 @@
 
 use crate::output::{Output, json_in_ascii};
 use quorate_admin::governance::AdminKeyError;
-use quorate_client::{ConnectError, Denial, Error, KvRefusal};
+use quorate_client::{ConnectError, Error};
 use quorate_config::{ConfigError, KeyError};
+use quorate_kv::KvRefusal;
+use quorate_state::Denial;
 use serde::Serialize;
 use std::fmt;
 use std::process::ExitCode;
@@ -151,7 +153,7 @@ local_errors!(AdminKeyError, ConfigError, ConnectError, KeyError);
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let exit = match &error {
-            Error::Service(_) | Error::InvalidRequest(_) => Exit::Refused,
+            Error::Refused(_) | Error::InvalidRequest(_) => Exit::Refused,
             Error::NotAuthorised(_) => Exit::NotAuthorised,
             Error::Unreadable => Exit::NotVerified,
             _ => Exit::NoQuorum,
@@ -161,15 +163,9 @@ impl From<Error> for Failure {
             Error::NotSent { .. } => "not_sent",
             _ => exit.name(),
         };
-        let advice = match &error {
-            Error::Unknown { declined: None, .. }
-            | Error::NotSent { .. }
-            | Error::NoQuorum { .. } => "; run 'quorate status' to see which replicas are missing",
-            _ => "",
-        };
         let is_forbidden =
-            matches!(error, Error::Service(KvRefusal::Denied(Denial::Forbidden { .. })));
-        Failure { name, is_forbidden, ..Failure::new(exit, format!("{error}{advice}")) }
+            matches!(error, Error::Refused(KvRefusal::Denied(Denial::Forbidden { .. })));
+        Failure { name, is_forbidden, ..Failure::new(exit, error) }
     }
 }
 

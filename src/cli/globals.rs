@@ -5,10 +5,10 @@ use crate::serve::directories::Directories;
 use crate::{Failure, files};
 use clap::Args;
 use quorate_client::internal::{
-    ClientConfig, Offences, await_late_answers, current_epoch, missing_quorum, offences,
-    wrong_answers,
+    ClientConfig, Executed, Offences, RawReceipted, await_late_answers, current_epoch,
+    missing_quorum, offences, wrong_answers,
 };
-use quorate_client::{Client, ClientBuilder, KeyValueClient, Receipted, Written};
+use quorate_client::{Client, ClientBuilder, KeyValueClient};
 use quorate_core::sync::Mutex;
 use quorate_core::types::ReplicaId;
 use quorate_core::types::Span;
@@ -112,13 +112,13 @@ impl Globals {
         &self,
         operation: KvOperation,
         receipt_file: Option<&Path>,
-    ) -> Result<((Written, KvOutcome), Saved), Failure> {
+    ) -> Result<((Executed, KvOutcome), Saved), Failure> {
         let Some(file) = receipt_file else {
             return Ok((self.run(async |client| client.execute(operation).await)?, Ok(())));
         };
         files::require_new(file)?;
         self.run(async |client| {
-            let Receipted { result: answer, receipt, .. } =
+            let RawReceipted { result: answer, receipt } =
                 client.execute_with_receipt(operation).await?;
             let saved = match receipt {
                 Ok(receipt) => files::write_new(file, &receipt.to_bytes()),

@@ -40,12 +40,15 @@ use std::process::ExitCode;
 /// `quorate`.
 ///
 /// ```no_run
-/// # use quorate_service::{Context, Data, Service, Snapshot};
+/// # use quorate_service::{Caller, Context, Data, Service, Snapshot};
 /// # struct Bank;
 /// # impl Service for Bank {
+/// #     const NAME: &str = "bank";
+/// #     const VERSION: &str = "1";
+/// #
 /// #     type Operation = (); type Output = (); type Error = (); type Query = (); type Response = ();
 /// #     fn apply(&self, _: &Context, _: (), _: &mut Data) -> Result<(), ()> { Ok(()) }
-/// #     fn query(&self, _: u32, _: (), _: &Snapshot) {}
+/// #     fn query(&self, _: &Caller, _: (), _: &Snapshot) {}
 /// # }
 /// fn main() -> std::process::ExitCode {
 ///     quorate::run(Bank)
@@ -66,6 +69,8 @@ pub mod internal {
 mod guides {
     #[doc = include_str!("../../docs/reference/store.md")]
     struct Store;
+    #[doc = include_str!("../../docs/guides/rust.md")]
+    struct Rust;
     #[doc = include_str!("../../docs/examples/service.md")]
     struct Service;
 }

@@ -7,6 +7,7 @@ use quorate_config as config;
 use quorate_config::{InitOptions, Layout, Ports};
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, Epoch, ProcessId, ReplicaId, Seq, SessionId, Span};
+use quorate_kv::{KvOperation, LeaseId, Put};
 use quorate_message::node_status::NodeStatus;
 use quorate_message::{Parameters, PeerMessage};
 use quorate_net::{ConnectionLimits, Endpoint};
@@ -198,7 +199,7 @@ impl Cluster {
     }
 
     pub fn client_builder(&self, client: usize) -> ClientBuilder {
-        self.kit.client_builder(client).expect("a valid configuration").timeout(TEST_TIMEOUT)
+        self.kit.client_builder(client as u32).expect("a valid configuration").timeout(TEST_TIMEOUT)
     }
 
     /// An endpoint with the TLS key of a client.
@@ -421,4 +422,11 @@ pub fn stored_states(cluster: &Cluster, id: usize) -> BTreeMap<Seq, Digest> {
 pub fn send_http(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> Response {
     let send = || http::request(address, line, headers, body, TEST_TIMEOUT);
     tokio::task::block_in_place(send).unwrap_or_else(|error| panic!("{line}: {error}"))
+}
+
+/// A put that attaches its key to a lease which the test has granted without a `Lease`.
+pub fn leased(key: &[u8], value: &[u8], lease: LeaseId) -> KvOperation {
+    let value = Some(value.into());
+    let put = Put { key: key.into(), value, lease: Some(lease), returns_previous: false };
+    KvOperation::Do(quorate_kv::Action::Put(put))
 }

@@ -15,7 +15,7 @@ from pathlib import Path
 
 PUBLIC_CRATES = {
     "quorate": ["src/cli/lib.rs"],
-    "quorate-client": ["src/runtime/client/lib.rs", "src/runtime/client/verify.rs"],
+    "quorate-client": ["src/runtime/client/lib.rs", "src/runtime/client/verify/mod.rs"],
     "quorate-node": ["src/runtime/node/lib.rs"],
     "quorate-service": ["src/protocol/service/lib.rs"],
     "quorate-testkit": ["src/testing/testkit/lib.rs"],

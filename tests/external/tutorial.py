@@ -13,11 +13,13 @@ The pages have these kinds of fenced blocks:
   sh repeat        a check without effects, which is repeated until it succeeds with the shown output
   sh first         the README's two commands: the demo, which is ended as with Ctrl-C, and `cargo test`, which .ci/run runs
   python           a program that must succeed; `python file NAME` is saved instead
+  ... save NAME    a file that is saved under that name, or with `append` in place of `save` added to it
   rust file NAME   a quotation from that file, and so is `python from NAME`
   console          commands that are not run; `ini`, `toml` and `log` blocks are only shown, too
   text             lines that the previous block must print in this order, among others; `...` matches any text
 
-The operators' guides name a host in each prompt, and tests/external/operators runs them.
+The operators' guides name a host in each prompt, and tests/external/operators runs them. The pages about Rust need projects
+of their own, which outside.py creates.
 
 Only the ports are changed, to free ones. Both forms need etcdctl. The guides also need curl, etcd, jq and openssl, and
 tests/external/python/install.sh must have run.
@@ -88,6 +90,9 @@ def parse(page):
         elif kind == "python" or kind.startswith("python file "):
             command = "python3 -" if kind == "python" else f"cat >{kind.split()[-1]}"
             steps.append(Step(line, "sh", f"{command} <<'END'\n{text}END\n"))
+        elif saved := re.fullmatch(r"\S+ (save|append) (\S+)", kind):
+            redirection = ">" if saved[1] == "save" else ">>"
+            steps.append(Step(line, "sh", f"cat {redirection}{saved[2]} <<'END'\n{text}END\n"))
         elif kind == "text" and steps and not steps[-1].shown:
             steps[-1].shown = text
         elif kind not in ("console", "ini", "toml", "log"):

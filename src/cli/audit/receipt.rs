@@ -6,11 +6,11 @@ use crate::kv::args::{Hex, parse_hex, text_or_hex};
 use crate::{Failure, files};
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use quorate_client::Name;
-use quorate_client::verify::{Question, ReceiptVerifier};
+use quorate_client::verify::ReceiptVerifier;
+use quorate_core::name::Name;
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
-use quorate_receipt::{QuestionKind, QuestionOptions};
+use quorate_receipt::{Question, QuestionKind, QuestionOptions};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -155,7 +155,7 @@ impl Verify {
             verifier = verifier.restored_as(path)?;
         }
         let verdict = verifier
-            .verify(&files::read(&self.file)?, &question)
+            .raw_verify(&files::read(&self.file)?, &question)
             .map_err(|error| unverified(&self.file, &error))?;
         let text = if self.details { format!("{verdict:#}") } else { verdict.to_string() };
         globals.output().print(&text, verdict.report())

@@ -7,8 +7,10 @@ use crate::globals::Globals;
 use crate::kv::args::read_value;
 use clap::Args;
 use quorate_admin::governance::policies::require_amendable;
-use quorate_client::{Blob, Item, KeyValueClient};
+use quorate_client::KeyValueClient;
 use quorate_core::name::Name;
+use quorate_core::wire::Blob;
+use quorate_kv::Item;
 use quorate_message::describe::quote;
 use quorate_state::{Amendment, Owner, Reassignment};
 use std::ffi::OsString;
@@ -31,7 +33,7 @@ pub struct ReassignKeys {
     to: Name,
     /// The value that each key gets, or - to read it from standard input; every client can read it
     /// in the proposal
-    #[arg(long, allow_hyphen_values = true)]
+    #[arg(long, allow_negative_numbers = true)]
     value: OsString,
 }
 
@@ -67,7 +69,7 @@ async fn find_holders(
     let mut items = Vec::new();
     for key in keys {
         let missing = || Failure::refused(format!("the key {} does not exist", quote(key)));
-        items.push(store.get(key).await?.found.ok_or_else(missing)?);
+        items.push(store.raw_get(key, None).await?.ok_or_else(missing)?);
     }
     // This comes second, so the list has all writers.
     let clients = store.client().clients().await?;

@@ -8,10 +8,12 @@ use clap::{Args, Subcommand, ValueEnum};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::policies;
 use quorate_admin::governance::policies::{ListedPolicy, own_client};
-use quorate_client::{Blob, KeyRange, Policy, Protection, Range, ReadMode};
+use quorate_client::KeyRange;
+use quorate_client::internal::ReadMode;
 use quorate_core::name::Name;
-use quorate_kv::Content;
-use quorate_state::PolicyRefusal;
+use quorate_core::wire::Blob;
+use quorate_kv::{Content, Range};
+use quorate_state::{Policy, PolicyRefusal, Protection};
 use serde::Serialize;
 use std::fmt;
 

@@ -7,8 +7,9 @@ use crate::output::{Reader, is_confirmed};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::store_output::{ListedRequest, RequestReport, describe_awaited, quote_key};
-use quorate_client::{ChangeRequest, Edit, RequestStatus, Requested};
-use quorate_kv::{ConsentOperation, KvOperation};
+use quorate_client::internal::Requested;
+use quorate_core::name::Name;
+use quorate_kv::{ChangeRequest, ConsentOperation, Edit, KvOperation, RequestStatus};
 use quorate_message::describe::names;
 use serde::Serialize;
 use std::ffi::OsString;
@@ -85,7 +86,7 @@ pub enum Command {
 pub struct NewRequest {
     /// Set this key to this value; pass - as the value to read it from standard input. May be
     /// repeated
-    #[arg(long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
+    #[arg(long, num_args = 2, value_names = ["KEY", "VALUE"], allow_negative_numbers = true)]
     #[arg(required_unless_present = "delete")]
     put: Vec<OsString>,
     /// Delete this key. May be repeated
@@ -169,8 +170,9 @@ impl NewRequest {
 }
 
 fn fetch(globals: &Globals, number: u64) -> Result<RequestReport, Failure> {
-    globals
-        .run(async |store| RequestReport::fetch(store, store.change_request(number).await?).await)
+    globals.run(async |store| {
+        RequestReport::fetch(store, store.raw_change_request(number).await?).await
+    })
 }
 
 /// Asks the user whether to consent. An approval of a closed request changes nothing, so it needs
@@ -207,10 +209,10 @@ fn describe(request: &ChangeRequest) -> String {
 
 fn list(globals: &Globals, all: bool) -> Result<(), Failure> {
     let (mut requests, own) = globals.run(async |store| {
-        Ok::<_, Failure>((store.change_requests().await?, store.party().await?))
+        Ok::<_, Failure>((store.raw_change_requests().await?, store.party().await?))
     })?;
-    requests
-        .retain(|request| all || own.as_ref().is_some_and(|own| request.awaited().contains(own)));
+    let is_own = |party: &Name| Some(party.as_str()) == own.as_deref();
+    requests.retain(|request| all || request.awaited().iter().any(is_own));
     let text = match &requests[..] {
         [] if all => "no change requests\n".into(),
         [] => "no change request waits for your party; --all lists the others\n".into(),
@@ -225,7 +227,7 @@ fn watch(globals: &Globals) -> Result<(), Failure> {
     globals.run(async |store| {
         let mut watch = store.watch_change_requests().await?;
         loop {
-            for request in watch.next().await? {
+            for request in watch.next_listed().await? {
                 let ChangeRequest { number, proposer, .. } = &request;
                 let text =
                     format!("Change request {number} of {proposer}: {}\n", describe_keys(&request));

@@ -8,9 +8,8 @@ use crate::signals::Stops;
 use clap::Args;
 use quorate_admin::leases::wait_for_lock;
 use quorate_admin::store_output::{ValueJson, display_bytes};
-use quorate_client::KeyValueClient;
+use quorate_client::{Item, KeyValueClient};
 use quorate_core::types::Span;
-use quorate_kv::Item;
 use serde::Serialize;
 use std::ffi::OsString;
 
@@ -66,7 +65,7 @@ impl Elect {
         if self.follow {
             return globals.run(async |client| follow(client, output, &name).await);
         }
-        let leader = globals.run(async |client| client.election(&name).leader().await)?;
+        let leader = globals.run(async |client| client.election(&name).leader().await)?.item;
         if leader.is_some() || output == Output::Json {
             print_leader(output, leader.as_ref())?;
         }

@@ -7,8 +7,9 @@ use crate::Failure;
 use crate::globals::{Globals, Saved};
 use crate::output::{Output, print, print_json, print_value};
 use clap::Args;
-use quorate_admin::store_output::{ItemJson, Writers};
-use quorate_client::{Error, ReadMode};
+use quorate_admin::store_output::ItemJson;
+use quorate_client::Error;
+use quorate_client::internal::ReadMode;
 use quorate_kv::{Action, Item, KvOperation, KvOutcome, Range};
 use quorate_session::ReadSource;
 use quorate_state::KeyRange;
@@ -71,14 +72,15 @@ impl Get {
             return self.list.list(globals, key, &self.options);
         }
         let Answer { found, how, saved } = self.read(globals, &key)?;
-        let mut writers = self.options.writer.then(Writers::default);
-        if let (Some(writers), Some(item)) = (&mut writers, &found) {
-            globals.run(async |client| writers.learn(client, [item.writer]).await)?;
-        }
+        let writers = match &found {
+            _ if !self.options.writer => None,
+            Some(item) => Some(globals.run(async |client| client.writers(&[item.writer]).await)?),
+            None => Some(Default::default()),
+        };
         if globals.output() == Output::Json {
             let item = match &found {
-                Some(item) => ItemJson::new(item, writers.as_ref()),
-                None => ItemJson::absent(&key, writers.as_ref()),
+                Some(item) => ItemJson::new(item, writers.as_deref()),
+                None => ItemJson::absent(&key, writers.as_deref()),
             };
             print_json(&GetJson { found: found.is_some(), item, how: (&how).into() })?;
             return saved.and(found.map(drop).ok_or_else(|| missing_key(&key)));

@@ -6,9 +6,10 @@ use crate::globals::Globals;
 use crate::output::{Output, Reader, print};
 use clap::Args;
 use quorate_admin::store_output::{change_header, history_line};
-use quorate_client::{Denial, Error, KeyValueClient, KvRefusal};
-use quorate_kv::{HistoryLine, HistoryPage, HistoryQuery, KvOperation, KvOutcome};
+use quorate_client::{Error, KeyValueClient};
+use quorate_kv::{HistoryLine, HistoryPage, HistoryQuery, KvOperation, KvOutcome, KvRefusal};
 use quorate_receipt::Describe;
+use quorate_state::Denial;
 use serde::Serialize;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -92,8 +93,8 @@ async fn print_pages(
 
 async fn read_page(client: &KeyValueClient, query: &HistoryQuery) -> Result<HistoryPage, Error> {
     loop {
-        match client.history(query.clone()).await {
-            Err(Error::Service(KvRefusal::Denied(Denial::RateLimited { retry_after }))) => {
+        match client.raw_history(query.clone()).await {
+            Err(Error::Refused(KvRefusal::Denied(Denial::RateLimited { retry_after }))) => {
                 tokio::time::sleep(retry_after.into()).await;
             }
             result => return result,

@@ -8,9 +8,11 @@ use crate::output::{Output, print, print_json};
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::store_output::{ItemJson, KeyJson, Listing, Writers, display_bytes};
-use quorate_client::{Error, Item, KeyRange, Range};
+use quorate_client::{Error, KeyRange};
+use quorate_kv::{Item, Range};
 use serde::Serialize;
 use std::ffi::OsString;
+use std::sync::Arc;
 
 #[derive(Args)]
 pub struct ListArgs {
@@ -55,9 +57,9 @@ impl ListArgs {
             let text = || listing.items.iter().map(line).collect();
             return print_listing(globals.output(), &listing, text, |item| KeyJson::new(&item.key));
         }
-        let text = || format!("{}\n", table(&listing.items, writers.as_ref()));
+        let text = || format!("{}\n", table(&listing.items, writers.as_deref()));
         print_listing(globals.output(), &listing, text, |item| {
-            ItemJson::new(item, writers.as_ref())
+            ItemJson::new(item, writers.as_deref())
         })
     }
 }
@@ -67,7 +69,7 @@ fn read(
     options: &ReadArgs,
     keys: KeyRange,
     limit: u32,
-) -> Result<(Listing, Option<Writers>), Failure> {
+) -> Result<(Listing, Option<Arc<Writers>>), Failure> {
     let mode = options.mode(ReadFrom::Quorum);
     let range = Range { limit, revision: options.revision, ..Range::of(keys) };
     globals.run(async |client| {

@@ -1,8 +1,9 @@
 //! What the reads of one key and of a prefix share: their options, and the report of how a result was read.
 
 use clap::{Args, ValueEnum};
-use quorate_client::{ReadMode, ReadSource};
+use quorate_client::internal::ReadMode;
 use quorate_core::types::Seq;
+use quorate_session::ReadSource;
 use serde::Serialize;
 
 /// How the replicas answer a read.

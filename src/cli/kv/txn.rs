@@ -4,9 +4,11 @@ use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::Args;
 use quorate_admin::store_output::{ItemJson, quote_truncated};
-use quorate_client::{Seq, TxnResult};
+use quorate_client::Error;
+use quorate_core::types::Seq;
 use quorate_kv::{
-    Action, Block, Compare, Delete, Item, KvOperation, KvOutcome, Range, Relation, Target,
+    Action, Block, BlockOutcome, Compare, Delete, Item, KvOperation, KvOutcome, Range, Relation,
+    Target,
 };
 use quorate_state::KeyRange;
 use serde::Serialize;
@@ -71,15 +73,16 @@ impl Txn {
         };
         let block = parse(&lines).map_err(Failure::usage)?;
         let operation = KvOperation::Txn(vec![block].into());
-        let (outcome, saved) = globals.execute(operation, self.receipt.as_deref())?;
-        let result = TxnResult::from_outcome(outcome)?;
+        let ((at, outcome), saved) = globals.execute(operation, self.receipt.as_deref())?;
+        let KvOutcome::Txn(blocks) = outcome else { return Err(Error::Unreadable.into()) };
+        let result = blocks.first().ok_or(Error::Unreadable)?;
         let json = TxnJson {
             succeeded: result.has_matched,
-            revision: result.at.revision,
-            seq: result.at.seq,
+            revision: at.revision,
+            seq: at.seq,
             results: result.outcomes.iter().map(outcome_json).collect(),
         };
-        globals.output().print(&text(&result), &json).map_err(Failure::though_done)?;
+        globals.output().print(&text(result, at.revision), &json).map_err(Failure::though_done)?;
         saved?;
         if result.has_matched {
             return Ok(());
@@ -88,7 +91,7 @@ impl Txn {
     }
 }
 
-fn text(result: &TxnResult) -> String {
+fn text(result: &BlockOutcome, revision: u64) -> String {
     let lines: String = result
         .outcomes
         .iter()
@@ -104,7 +107,7 @@ fn text(result: &TxnResult) -> String {
             _ => String::new(),
         })
         .collect();
-    format!("revision {}\n{lines}", result.at.revision)
+    format!("revision {revision}\n{lines}")
 }
 
 fn outcome_json(outcome: &KvOutcome) -> OutcomeJson {

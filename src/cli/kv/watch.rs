@@ -5,11 +5,10 @@ use crate::Failure;
 use crate::globals::Globals;
 use crate::output::{Output, Reader, json_in_ascii, print_to_reader};
 use clap::Args;
-use quorate_admin::store_output::{
-    EventJson, PreviousValue, Writers, display_bytes, learn_writers_of,
-};
-use quorate_client::{Event, KeyRange, KeyValueClient};
+use quorate_admin::store_output::{EventJson, PreviousValue, Writers, display_bytes};
+use quorate_client::{KeyRange, KeyValueClient};
 use quorate_core::hex::hex;
+use quorate_kv::Event;
 use serde::Serialize;
 use std::ffi::OsString;
 
@@ -58,20 +57,17 @@ impl Watch {
     async fn print_changes(&self, client: &KeyValueClient, output: Output) -> Result<(), Failure> {
         let keys = KeyRange::prefix(bytes(&self.prefix));
         let mut changes = match self.from_revision {
-            Some(from) => client.watch_after(keys, from - 1),
-            None => client.watch(keys).await?,
+            Some(from) => client.raw_watch(keys, from - 1),
+            None => client.raw_watch(keys, client.revision().await?),
         };
-        let mut writers = self.writer.then(Writers::default);
         loop {
             let (events, _) = changes.next_revisions().await?;
-            if let Some(writers) = &mut writers {
-                learn_writers_of(&events, writers, client).await?;
-            }
+            let writers = if self.writer { Some(client.writers_of(&events).await?) } else { None };
             for (index, event) in events.iter().enumerate() {
                 let line = match output {
-                    Output::Table => text(event, writers.as_ref()),
+                    Output::Table => text(event, writers.as_deref()),
                     Output::Json => {
-                        json(client, event, events.get(index + 1), writers.as_ref()).await?
+                        json(client, event, events.get(index + 1), writers.as_deref()).await?
                     }
                 };
                 if print_to_reader(&format!("{line}\n"))? == Reader::Closed {

@@ -131,6 +131,7 @@ impl From<NodeError> for Failure {
             | NodeError::FileLimit { .. }
             | NodeError::Version(_)
             | NodeError::Programs
+            | NodeError::OtherService { .. }
             | NodeError::Removed(_)
             | NodeError::Start(_)
             | NodeError::Base(_)
@@ -140,6 +141,7 @@ impl From<NodeError> for Failure {
             | NodeError::DiskFullAtStop(_)
             | NodeError::Listen { .. }
             | NodeError::System { .. }
+            | NodeError::ServicePanicked(_)
             | NodeError::Bug => Exit::Temporary,
             _ => quorate_core::unknown_variant(),
         };

@@ -81,7 +81,7 @@ fn exceeded_own(limit: &'static str, why: &impl Display) -> Status {
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn of(error: &Error) -> Status {
     match error {
-        Error::Service(refusal) => of_refusal(refusal),
+        Error::Refused(refusal) => of_refusal(refusal),
         Error::NotAuthorised(_) => {
             warn("not_authorised", "the cluster refuses this gateway", error);
             permission_denied()
@@ -122,7 +122,7 @@ pub(super) async fn patiently<T, Attempt: Future<Output = Result<T, Error>>>(
 
 /// Whether the same request would be refused again.
 pub(super) fn is_final(error: &Error) -> bool {
-    matches!(error, Error::Service(refusal) if pause_of(refusal).is_none())
+    matches!(error, Error::Refused(refusal) if pause_of(refusal).is_none())
 }
 
 /// How long to wait if the cluster refused a request because of the client's rate.

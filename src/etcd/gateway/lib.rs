@@ -34,7 +34,6 @@ pub use server::fuzzing;
 pub use server::socket::{PrivateSocket, SocketError};
 
 use metrics::Metrics;
-use quorate_admin::store_output::Writers;
 use quorate_client::KeyValueClient;
 use quorate_client::internal::{current_epoch, request_timeout};
 use quorate_core::crypto::ClusterId;
@@ -128,7 +127,6 @@ struct Inner {
     cluster: ClusterId,
     options: GatewayOptions,
     driver: Arc<Driver>,
-    writers: tokio::sync::Mutex<Writers>,
     metrics: Metrics,
     /// Limits the lines about denials in the log.
     denials: Counters,
@@ -165,7 +163,6 @@ impl Gateway {
             cluster,
             options,
             driver,
-            writers: Default::default(),
             metrics: Metrics::new(client.client(), quorum),
             denials: Counters::default(),
             advertise_warning: Once::new(),

@@ -1,12 +1,9 @@
 //! Leases and locks of long-running commands, which must outlast an outage of the cluster.
 
-use quorate_client::{Denial, Error, KeyValueClient, KvRefusal, Lock};
+use quorate_client::{Error, KeyValueClient, Lock};
 use quorate_core::types::Span;
-use quorate_kv::LeaseOperation;
-use std::time::Duration;
-
-/// Timeout for revoking the lease of an abandoned lock attempt.
-const MAX_REVOCATION: Duration = Duration::from_secs(3);
+use quorate_kv::KvRefusal;
+use quorate_state::Denial;
 
 /// Whether a renewal failed because of an outage or the client's maximum rate (WK-2).
 ///
@@ -15,7 +12,7 @@ const MAX_REVOCATION: Duration = Duration::from_secs(3);
 /// lease might expire during the full wait.
 pub fn should_retry_renewal(error: &Error) -> bool {
     error.is_outage()
-        || matches!(error, Error::Service(KvRefusal::Denied(Denial::RateLimited { .. })))
+        || matches!(error, Error::Refused(KvRefusal::Denied(Denial::RateLimited { .. })))
 }
 
 /// Waits until this process has the lock. None if `stop` completes first.
@@ -38,19 +35,14 @@ pub async fn wait_for_lock(
             lease => lease?,
         };
         has_waited = true;
-        let id = lease.id();
         tokio::select! {
             lock = Lock::acquire(lease, name, value) => match lock {
                 // The lease expired during an outage.
-                Err(Error::Service(KvRefusal::NoLease { .. })) => {}
+                Err(Error::Refused(KvRefusal::NoLease { .. })) => {}
                 lock => return lock.map(Some),
             },
-            () = &mut stop => {
-                // Others need not wait for this process. If it fails, the lease expires.
-                let revoked = client.lease(LeaseOperation::Revoke(id));
-                let _ = tokio::time::timeout(MAX_REVOCATION, revoked).await;
-                return Ok(None);
-            }
+            // Closing the client revokes the lease, so others need not wait for it to expire.
+            () = &mut stop => return Ok(None),
         }
     }
 }
@@ -61,11 +53,11 @@ mod tests {
 
     #[test]
     fn renewal_is_retried_after_rate_refusal_but_not_after_other_refusals() {
-        let refused = |denial| Error::Service(KvRefusal::Denied(denial));
+        let refused = |denial| Error::Refused(KvRefusal::Denied(denial));
         let too_fast = refused(Denial::RateLimited { retry_after: Span::seconds(61) });
         assert!(should_retry_renewal(&too_fast));
         assert!(!should_retry_renewal(&refused(Denial::Unlisted)));
-        assert!(!should_retry_renewal(&Error::Service(KvRefusal::NoLease {
+        assert!(!should_retry_renewal(&Error::Refused(KvRefusal::NoLease {
             lease: quorate_kv::LeaseId(7)
         })));
     }

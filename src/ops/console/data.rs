@@ -4,10 +4,11 @@ use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use quorate_admin::store_output::{EventJson, ItemJson, Writers};
-use quorate_client::{Error, KeyRange, Range, ReadMode};
+use quorate_admin::store_output::{EventJson, ItemJson};
+use quorate_client::KeyRange;
+use quorate_client::internal::ReadMode;
 use quorate_core::hex::{hex, unhex};
-use quorate_core::types::ClientId;
+use quorate_kv::Range;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,14 +31,6 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) fn parse_key(text: &str) -> Result<Vec<u8>, ApiError> {
     let message = "invalid key: expected two hexadecimal digits per byte, e.g. 00ff";
     unhex(text).ok_or_else(|| ApiError::new(StatusCode::BAD_REQUEST, "usage", message))
-}
-
-/// The names of all clients, which include these.
-pub(super) async fn learn_writers(context: &Context, ids: Vec<ClientId>) -> Result<Writers, Error> {
-    let mut writers = context.writers.lock().clone();
-    writers.learn(&context.store, ids).await?;
-    *context.writers.lock() = writers.clone();
-    Ok(writers)
 }
 
 #[derive(Deserialize)]
@@ -68,8 +61,8 @@ pub(super) async fn list_keys(
     let revision = context.store.revision().await?;
     let range = Range { limit, revision, ..Range::of(keys) };
     let found = context.store.range(range, ReadMode::Quorum).await?.found;
-    let ids = found.items.iter().map(|item| item.writer).collect();
-    let writers = learn_writers(&context, ids).await?;
+    let ids = Vec::from_iter(found.items.iter().map(|item| item.writer));
+    let writers = context.store.writers(&ids).await?;
     let items =
         found.items.iter().map(|item| ItemJson::truncated(item, Some(&writers), MAX_LISTED_BYTES));
     let next = found.next.as_deref().map(hex);
@@ -100,7 +93,7 @@ pub(super) async fn watch_keys(
         Some(after) => after,
         None => context.store.revision().await?,
     };
-    let mut watch = context.store.watch_after(keys, after);
+    let mut watch = context.store.raw_watch(keys, after);
     let (mut events, mut through) = tokio::time::timeout(WATCH_TIMEOUT, watch.next_revisions())
         .await
         .unwrap_or(Ok((Vec::new(), after)))?;
@@ -108,8 +101,8 @@ pub(super) async fn watch_keys(
         through = last.revision;
         events.retain(|event| event.revision <= through);
     }
-    let ids = events.iter().filter_map(|event| event.writer).collect();
-    let writers = learn_writers(&context, ids).await?;
+    let ids = Vec::from_iter(events.iter().filter_map(|event| event.writer));
+    let writers = context.store.writers(&ids).await?;
     let events =
         events.iter().map(|event| EventJson::truncated(event, Some(&writers), MAX_LISTED_BYTES));
     Ok(Json(Changes { through, events: events.collect() }))

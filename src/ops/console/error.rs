@@ -4,7 +4,9 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quorate_admin::governance::QueryError;
-use quorate_client::{Denial, Error, KvRefusal};
+use quorate_client::Error;
+use quorate_kv::KvRefusal;
+use quorate_state::Denial;
 use serde::Serialize;
 use std::fmt::Display;
 
@@ -47,18 +49,18 @@ impl From<Error> for ApiError {
     #[deny(clippy::wildcard_enum_match_arm)]
     fn from(error: Error) -> ApiError {
         match error {
-            Error::Service(KvRefusal::Denied(denial @ Denial::Forbidden { .. })) => {
+            Error::Refused(KvRefusal::Denied(denial @ Denial::Forbidden { .. })) => {
                 let advice =
                     "Enter a prefix that it may read, or start the console with another client";
                 ApiError::new(StatusCode::FORBIDDEN, "forbidden", format!("{denial}. {advice}"))
             }
-            Error::Service(KvRefusal::Denied(denial @ Denial::RateLimited { .. })) => {
+            Error::Refused(KvRefusal::Denied(denial @ Denial::RateLimited { .. })) => {
                 ApiError::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", denial)
             }
-            Error::Service(refusal @ KvRefusal::Compacted) => {
+            Error::Refused(refusal @ KvRefusal::Compacted) => {
                 ApiError::new(StatusCode::GONE, "compacted", refusal)
             }
-            Error::Service(_) | Error::InvalidRequest(_) => ApiError::refused(error),
+            Error::Refused(_) | Error::InvalidRequest(_) => ApiError::refused(error),
             Error::NotAuthorised(_) => {
                 ApiError::new(StatusCode::FORBIDDEN, "not_authorised", error)
             }

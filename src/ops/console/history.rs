@@ -1,11 +1,11 @@
 //! One key, and its history.
 
-use super::data::{learn_writers, parse_key};
+use super::data::parse_key;
 use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
 use quorate_admin::store_output::{HistoryJson, ItemJson};
-use quorate_client::HistoryQuery;
+use quorate_kv::HistoryQuery;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -32,8 +32,8 @@ pub(super) async fn get_key(
 ) -> Result<Json<CurrentKey>, ApiError> {
     let key = parse_key(&key)?;
     let revision = context.store.revision().await?;
-    let item = context.store.get_at(&key, revision).await?;
-    let writers = learn_writers(&context, item.iter().map(|item| item.writer).collect()).await?;
+    let item = context.store.raw_get(&key, Some(revision)).await?;
+    let writers = context.store.writers(item.as_ref().map(|item| item.writer).as_slice()).await?;
     let item = item.map(|item| ItemJson::truncated(&item, Some(&writers), MAX_VALUE_BYTES));
     Ok(Json(CurrentKey { revision, item }))
 }
@@ -44,7 +44,7 @@ pub(super) async fn get_history(
     Query(OneKey { key }): Query<OneKey>,
 ) -> Result<Json<HistoryJson>, ApiError> {
     let query = latest_changes(&parse_key(&key)?);
-    let page = context.store.history(query.clone()).await?;
+    let page = context.store.raw_history(query.clone()).await?;
     Ok(Json(HistoryJson::new(&query, &page)))
 }
 

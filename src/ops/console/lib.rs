@@ -43,11 +43,9 @@ use axum::routing::{get, post};
 use monitor::Monitor;
 use quorate_admin::evidence::Accused;
 use quorate_admin::health::Observer;
-use quorate_admin::store_output::Writers;
 use quorate_client::internal::{ClientConfig, follow_epochs};
 use quorate_client::{Client, ClientBuilder, ConnectError, KeyValueClient};
 use quorate_config::ConfigError;
-use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ReplicaId, Span};
 use quorate_message::node_status::MAX_REQUEST_WAIT;
 use quorate_session::WrongAnswers;
@@ -126,7 +124,6 @@ struct Context {
     monitor: Monitor,
     wrong_answers: WrongAnswerCounts,
     tracer: Tracer,
-    writers: Mutex<Writers>,
     proposals: proposals::Cache,
 }
 
@@ -186,7 +183,6 @@ async fn connect(
         monitor: Monitor::default(),
         wrong_answers,
         tracer: Tracer::new(),
-        writers: Mutex::default(),
         proposals: proposals::Cache::default(),
     })
 }

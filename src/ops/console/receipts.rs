@@ -10,15 +10,19 @@ use axum::extract::{FromRequest, Query, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
+use quorate_client::Error;
 use quorate_client::internal::{KnownEpochs, learn_current_epoch};
-use quorate_client::verify::{Question, ReceiptVerifier, VerifyError};
-use quorate_client::{Denial, Error, KvRefusal};
+use quorate_client::verify::ReceiptVerifier;
 use quorate_core::crypto::Ed25519;
 use quorate_core::name::Name;
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
+use quorate_kv::{KvOperation, KvRefusal};
 use quorate_message::{VerifiedGenesis, Verifier};
-use quorate_receipt::{QuestionOptions, ReceiptFormatError, verify_evidence};
+use quorate_receipt::{
+    Question, QuestionOptions, ReceiptFormatError, VerifyError, verify_evidence,
+};
+use quorate_state::Denial;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -35,13 +39,14 @@ pub(super) async fn get_receipt(
     Query(OneKey { key }): Query<OneKey>,
 ) -> Result<Response, ApiError> {
     let key = parse_key(&key)?;
-    let history = context.store.history_with_receipt(latest_changes(&key)).await?;
+    let query = KvOperation::History(latest_changes(&key));
+    let history = context.store.execute_with_receipt(query).await?;
     // A refusal has a receipt, too, but it shows nothing about the key.
     let receipt = match history.result {
         Ok(_) => history.receipt,
         // A cluster without histories can still prove what the key holds.
-        Err(Error::Service(KvRefusal::Denied(Denial::NeedsVersion { .. }))) => {
-            let read = context.store.get_with_receipt(key).await?;
+        Err(Error::Refused(KvRefusal::Denied(Denial::NeedsVersion { .. }))) => {
+            let read = context.store.execute_with_receipt(KvOperation::get(&key)).await?;
             read.result?;
             read.receipt
         }
@@ -155,7 +160,7 @@ fn verify(
     let is_cluster_restored = genesis.origin.is_some();
     let report = match verify_evidence(&Verifier::new(Arc::clone(&genesis), Ed25519), file) {
         Err(VerifyError::NotEvidence) => {
-            let verdict = ReceiptVerifier::from_genesis(genesis).verify(file, question);
+            let verdict = ReceiptVerifier::from_genesis(genesis).raw_verify(file, question);
             verdict.map(|verdict| verdict.report().clone())
         }
         Ok(_) if *question != Question::Operation => {

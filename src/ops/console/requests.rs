@@ -9,7 +9,7 @@ use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
 use quorate_admin::store_output::{ListedRequest, RequestReport, quote_key};
-use quorate_client::{ChangeRequest, RequestStatus};
+use quorate_kv::{ChangeRequest, RequestStatus};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub(super) struct RequestDetails {
 pub(super) async fn list_requests(
     State(context): State<Arc<Context>>,
 ) -> Result<Json<Requests>, ApiError> {
-    let mut all = context.store.change_requests().await?;
+    let mut all = context.store.raw_change_requests().await?;
     all.sort_by_key(|request| Reverse((request.status == RequestStatus::Open, request.number)));
     let header = |request: &ChangeRequest| RequestHeader {
         request: ListedRequest::new(request),
@@ -54,7 +54,7 @@ pub(super) async fn get_request(
     State(context): State<Arc<Context>>,
     Query(OneRequest { number }): Query<OneRequest>,
 ) -> Result<Json<RequestDetails>, ApiError> {
-    let requested = context.store.change_request(number).await?;
+    let requested = context.store.raw_change_request(number).await?;
     let report = RequestReport::fetch(&context.store, requested).await?;
     // Comparing large values can take seconds, which must not delay the other views.
     let compare =

@@ -58,3 +58,16 @@ macro_rules! debug_as_name {
         }
     };
 }
+
+/// Implements `Debug` like `Display`. A `main` function or a test that returns an error prints it with
+/// `Debug`, and its reader needs the message.
+#[macro_export]
+macro_rules! debug_as_display {
+    ($name:ident) => {
+        impl std::fmt::Debug for $name {
+            fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                std::fmt::Display::fmt(self, out)
+            }
+        }
+    };
+}

@@ -39,7 +39,7 @@ impl RawService for KeyValue {
         result.map_or_else(KvResult::Refused, done).to_bytes()
     }
 
-    fn touches(&self, _: ClientId, operation: &[u8]) -> Vec<Touched> {
+    fn touches(&self, _: ClientId, _: &Owner, operation: &[u8]) -> Vec<Touched> {
         checked(operation).map_or_else(|_| Vec::new(), |operation| operation.touches())
     }
 

@@ -24,6 +24,12 @@ pub struct NodeStatus {
     pub id: u16,
     /// Version of the program.
     pub version: String,
+    /// The name of the replicated service. Absent in release 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_name: Option<String>,
+    /// The version of that service, unless it is the key-value store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_version: Option<String>,
     /// Id of the cluster, in hexadecimal digits.
     pub cluster: String,
     /// Time since the replica's process started.

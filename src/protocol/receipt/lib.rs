@@ -34,7 +34,6 @@ mod options;
 mod question;
 mod report;
 mod sentence;
-mod txn;
 mod verdict;
 
 pub use answer::require_recent;
@@ -48,7 +47,6 @@ pub use file::{InvalidReceipt, ProvedOperation, Receipt, ReceiptFormatError, aut
 pub use options::{QuestionError, QuestionKind, QuestionOptions, required_consent};
 pub use question::{Expected, ExpectedValue, Question, RequiredConsent};
 pub use report::{Describe, FieldValue, Fields, Report, or_else};
-pub use txn::{NoTxnError, ProvedTxn};
 pub use verdict::Verdict;
 
 use quorate_core::crypto::Scheme;
@@ -71,6 +69,14 @@ pub fn verify<S: Scheme>(
     question: &Question,
     now: Timestamp,
 ) -> Result<Verdict, VerifyError> {
+    Ok(Verdict::of(prove(cluster, file)?, question, now)?)
+}
+
+/// Succeeds if the file is a genuine receipt of this cluster, of any operation that still counts.
+pub fn prove<S: Scheme>(
+    cluster: &TrustedCluster<S>,
+    file: &[u8],
+) -> Result<ProvedOperation, VerifyError> {
     let receipt = Receipt::from_bytes(file)?;
     let origin = cluster.verifier.epoch().genesis().origin.as_ref();
     if origin.is_some_and(|origin| origin.cluster == receipt.cluster) {
@@ -99,5 +105,5 @@ pub fn verify<S: Scheme>(
         operation.epoch_end = operation.epoch_end.or(Some(kept));
         operation.is_cluster_replaced = true;
     }
-    Ok(Verdict::of(operation, question, now)?)
+    Ok(operation)
 }

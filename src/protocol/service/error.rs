@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 ///
 /// The request had no effect, except after [`Denial::ResultTooLarge`].
 // The encoding is part of the checkpoint digest: add variants only at the end.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServiceError {
     /// The request exceeds the client's access rights or a limit.
@@ -43,3 +43,5 @@ pub enum ServiceError {
     )]
     UndeclaredKey,
 }
+
+quorate_core::debug_as_display!(ServiceError);

@@ -213,14 +213,14 @@ fn result_of<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ServiceError> {
 #[expect(clippy::disallowed_types, reason = "these are the mistakes to find")]
 mod tests {
     use super::*;
-    use crate::{Context, Data, Snapshot};
+    use crate::{Caller, Context, Data, Expiry, Snapshot};
     use serde::{Deserialize, Serialize};
     use std::collections::HashSet;
     use std::time::SystemTime;
 
     struct Careless;
 
-    #[derive(Serialize, Deserialize)]
+    #[derive(Debug, Serialize, Deserialize)]
     enum Mistake {
         StoreClock,
         StoreSeconds,
@@ -237,6 +237,9 @@ mod tests {
     }
 
     impl Service for Careless {
+        const NAME: &str = "careless";
+        const VERSION: &str = "1";
+
         type Operation = Mistake;
         type Output = Vec<u8>;
         type Error = ();
@@ -259,11 +262,11 @@ mod tests {
             Ok(Vec::new())
         }
 
-        fn query(&self, _: u32, (): (), _: &Snapshot) -> Vec<u8> {
+        fn query(&self, _: &Caller, (): (), _: &Snapshot) -> Vec<u8> {
             shuffled()
         }
 
-        fn timer_expired(&self, _: u64, _: Duration, data: &mut Data) {
+        fn timer_expired(&self, _: &Expiry, data: &mut Data) {
             data.put("winners", &shuffled());
         }
     }

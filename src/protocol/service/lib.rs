@@ -5,12 +5,15 @@
 //! `quorate_client::TypedClient` is its client.
 //!
 //! ```
-//! use quorate_service::{Context, Data, Harness, Service, Snapshot};
+//! use quorate_service::{Caller, Context, Data, Harness, Service, Snapshot};
 //!
 //! /// Counters by name.
 //! struct Counters;
 //!
 //! impl Service for Counters {
+//!     const NAME: &str = "counters";
+//!     const VERSION: &str = "1";
+//!
 //!     type Operation = (String, u8);
 //!     type Output = u8;
 //!     type Error = ();
@@ -24,7 +27,7 @@
 //!         Ok(count)
 //!     }
 //!
-//!     fn query(&self, _client: u32, name: String, data: &Snapshot) -> Option<u8> {
+//!     fn query(&self, _: &Caller, name: String, data: &Snapshot) -> Option<u8> {
 //!         data.get(name)
 //!     }
 //! }
@@ -53,10 +56,11 @@ pub use error::ServiceError;
 pub use harness::Harness;
 pub use quorate_state::data::MAX_KEY_BYTES;
 pub use quorate_state::{Denial, KeyRange, Touched};
-pub use service::{Context, Service};
+pub use service::{Caller, Context, Expiry, Service};
 
 /// For Quorate's own crates. Not part of the public API.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::adapter::{decode_result, encode_operation, encode_query, into_raw};
+    pub use crate::adapter::{Call, decode_call, decode_operation, decode_result};
+    pub use crate::adapter::{encode_operation, encode_query, encode_result, into_raw};
 }

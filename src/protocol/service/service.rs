@@ -3,19 +3,38 @@
 use crate::{Data, KeyRange, Snapshot, Touched};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::fmt::Debug;
 use std::time::Duration;
+
+/// The client that has sent an operation or a query.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Caller {
+    /// The number of the client, as `client list` shows it.
+    pub client: u32,
+    /// The name of the party that owns this client, if one does. A party may have many clients, and
+    /// replace them, so rules about organisations should use this.
+    pub party: Option<String>,
+}
 
 /// The circumstances of an operation. They are the same on every replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Context {
-    /// The number of the client that signed the operation.
-    pub client: u32,
-    /// The name of the party that owns this client, if one does. A party may have many clients, and
-    /// replace them, so rules about organisations should use this.
-    pub party: Option<String>,
+    /// The client that signed the operation.
+    pub caller: Caller,
     /// The agreed time since the Unix epoch. It decreases only if wrong clocks had moved it into
     /// the future, and were corrected. Timers do not depend on it.
+    pub time: Duration,
+}
+
+/// The circumstances in which a timer has expired. No client has caused that.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Expiry {
+    /// The number that was passed to [`Data::start_timer`].
+    pub timer: u64,
+    /// The agreed time since the Unix epoch.
     pub time: Duration,
 }
 
@@ -59,14 +78,22 @@ pub struct Context {
 /// do not work. Malformed input never reaches the service. That includes trailing bytes, and values
 /// that are nested more than 64 levels deep.
 pub trait Service: Send + Sync + 'static {
-    /// A request that may change the data.
-    type Operation: Serialize + DeserializeOwned;
+    /// The name of the service. A replica refuses to start with the data of a service that has another
+    /// name, and `status` points out a replica that runs one.
+    const NAME: &'static str;
+    /// The version of your code, usually `env!("CARGO_PKG_VERSION")`. `status` shows it for each
+    /// replica, so that you can tell when all of them are upgraded.
+    const VERSION: &'static str;
+
+    /// A request that may change the data. If the service panics over it, the replica logs its
+    /// `Debug` output.
+    type Operation: Serialize + DeserializeOwned + Debug;
     /// The result of a successful operation.
     type Output: Serialize + DeserializeOwned;
     /// Why the service refuses an operation.
     type Error: Serialize + DeserializeOwned;
     /// A request that only reads.
-    type Query: Serialize + DeserializeOwned;
+    type Query: Serialize + DeserializeOwned + Debug;
     /// The result of a query.
     type Response: Serialize + DeserializeOwned;
 
@@ -79,26 +106,25 @@ pub trait Service: Send + Sync + 'static {
     ) -> Result<Self::Output, Self::Error>;
 
     /// Answers a client's query. Queries have no agreed time: a read that needs it is an operation.
-    fn query(&self, client: u32, query: Self::Query, data: &Snapshot<'_>) -> Self::Response;
+    fn query(&self, caller: &Caller, query: Self::Query, data: &Snapshot<'_>) -> Self::Response;
 
     /// All keys that an operation may read or write. The client needs access to them (CM-4).
     /// Any other access fails the operation.
     ///
     /// By default, these are all keys, so only clients with full access can send operations.
-    fn operation_keys(&self, _client: u32, _operation: &Self::Operation) -> Vec<Touched> {
+    fn operation_keys(&self, _caller: &Caller, _operation: &Self::Operation) -> Vec<Touched> {
         vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())]
     }
 
     /// A range with all keys that a query may read. The client needs read access to it.
     ///
     /// By default, a query may read any key.
-    fn query_keys(&self, _query: &Self::Query) -> Option<KeyRange> {
+    fn query_keys(&self, _caller: &Caller, _query: &Self::Query) -> Option<KeyRange> {
         None
     }
 
-    /// Called when a timer of [`Data::start_timer`] expires, with the agreed time since the Unix
-    /// epoch.
+    /// Called when a timer of [`Data::start_timer`] expires.
     ///
     /// If it reads or writes too much, its changes are rolled back, and it is not called again.
-    fn timer_expired(&self, _timer: u64, _time: Duration, _data: &mut Data<'_>) {}
+    fn timer_expired(&self, _expiry: &Expiry, _data: &mut Data<'_>) {}
 }

@@ -18,7 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Executes a list of steps. A query lists the keys with a prefix.
 struct Script;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Step {
     Put(String, u8),
     Remove(String),
@@ -31,6 +31,9 @@ enum Step {
 type Listing = Vec<(String, u8)>;
 
 impl Service for Script {
+    const NAME: &str = "script";
+    const VERSION: &str = "1";
+
     type Operation = Vec<Step>;
     type Output = ();
     type Error = ();
@@ -51,16 +54,16 @@ impl Service for Script {
         Ok(())
     }
 
-    fn query(&self, _: u32, prefix: String, data: &Snapshot<'_>) -> Listing {
+    fn query(&self, _: &Caller, prefix: String, data: &Snapshot<'_>) -> Listing {
         let entries = data.range(&KeyRange::prefix(prefix.as_bytes()));
         entries.map(|(key, value)| (key.escape_ascii().to_string(), value)).collect()
     }
 
-    fn query_keys(&self, prefix: &String) -> Option<KeyRange> {
+    fn query_keys(&self, _: &Caller, prefix: &String) -> Option<KeyRange> {
         Some(KeyRange::prefix(prefix.as_bytes()))
     }
 
-    fn timer_expired(&self, timer: u64, time: Duration, data: &mut Data<'_>) {
+    fn timer_expired(&self, Expiry { timer, time }: &Expiry, data: &mut Data<'_>) {
         data.put(format!("timer {timer}"), &(time.as_secs() as u8));
     }
 }
@@ -188,7 +191,7 @@ fn requests_beyond_the_access_rights_are_denied() {
 /// Stores a list under the key `a`, deeper than it arrived. It declares only to write `a`.
 struct Narrow;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Access {
     Read(String),
     Scan(String),
@@ -196,10 +199,13 @@ enum Access {
     Store(String, Nest),
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Nest(Vec<Nest>);
 
 impl Service for Narrow {
+    const NAME: &str = "narrow";
+    const VERSION: &str = "1";
+
     type Operation = Access;
     type Output = ();
     type Error = ();
@@ -218,15 +224,15 @@ impl Service for Narrow {
         Ok(())
     }
 
-    fn query(&self, _: u32, key: String, data: &Snapshot<'_>) -> bool {
+    fn query(&self, _: &Caller, key: String, data: &Snapshot<'_>) -> bool {
         data.get::<Nest>(key).is_some()
     }
 
-    fn operation_keys(&self, _: u32, _: &Access) -> Vec<Touched> {
+    fn operation_keys(&self, _: &Caller, _: &Access) -> Vec<Touched> {
         vec![Touched::written(KeyRange::single(b"a"))]
     }
 
-    fn query_keys(&self, _: &String) -> Option<KeyRange> {
+    fn query_keys(&self, _: &Caller, _: &String) -> Option<KeyRange> {
         Some(KeyRange::single(b"a"))
     }
 }
@@ -260,6 +266,9 @@ fn value_that_could_not_be_read_again_is_not_stored() {
 struct Introduction;
 
 impl Service for Introduction {
+    const NAME: &str = "introduction";
+    const VERSION: &str = "1";
+
     type Operation = ();
     type Output = Option<String>;
     type Error = ();
@@ -267,10 +276,10 @@ impl Service for Introduction {
     type Response = ();
 
     fn apply(&self, context: &Context, (): (), _: &mut Data<'_>) -> Result<Option<String>, ()> {
-        Ok(context.party.clone())
+        Ok(context.caller.party.clone())
     }
 
-    fn query(&self, _: u32, (): (), _: &Snapshot<'_>) {}
+    fn query(&self, _: &Caller, (): (), _: &Snapshot<'_>) {}
 }
 
 #[test]

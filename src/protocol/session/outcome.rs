@@ -66,7 +66,7 @@ pub struct Done {
 }
 
 /// Why executed operations have no receipts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiptFailure {
     /// Fewer than `Q` replicas signed before the deadline.
@@ -96,6 +96,8 @@ pub enum ReceiptFailure {
     #[error("the operations were executed, but there are no receipts: {}", Refusal::Expired)]
     Expired,
 }
+
+quorate_core::debug_as_display!(ReceiptFailure);
 
 /// The answer to a read.
 #[derive(Clone, PartialEq, Debug)]

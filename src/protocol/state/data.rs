@@ -142,6 +142,11 @@ impl<'a> RawSnapshot<'a> {
         Some((record, entry.changed))
     }
 
+    /// The owner of a client. It never changes, so looking it up counts neither as work nor as a read.
+    pub fn owner_of(&self, client: ClientId) -> Option<crate::Owner> {
+        clients::client_in(self.tree, client).map(|record| record.owner)
+    }
+
     /// The policy that covers a key, or else the next one after it.
     pub fn policy_from(&self, key: &[u8]) -> Option<Protection> {
         let range = policy::entries_after(key);

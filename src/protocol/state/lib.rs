@@ -112,6 +112,9 @@ pub struct QueryOutput {
     pub work: Work,
 }
 
+/// The [name](RawService::name) of the key-value store.
+pub const STORE_NAME: &str = "quorate-store";
+
 /// A replicated service whose operations and results are bytes.
 ///
 /// The key-value store implements this trait directly. Applications implement
@@ -123,6 +126,21 @@ pub struct QueryOutput {
 /// - [`RawService::touches`] must name every key that the operation reads or writes.
 /// - Keys have at most [`data::MAX_KEY_BYTES`], results at most [`RequestLimits::result_bytes`].
 pub trait RawService: Send + Sync {
+    /// Tells this service's data and replicas from those of other services.
+    fn name(&self) -> &'static str {
+        STORE_NAME
+    }
+
+    /// The version of the service's own code, if it is not a part of Quorate.
+    fn version(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Describes the request over which the service's own code has panicked, if it has.
+    fn panic_report(&self) -> Option<&str> {
+        None
+    }
+
     /// Applies an operation and returns its result.
     ///
     /// The replica also calls it for read-only operations that are ordered like writes (RD-1).
@@ -141,7 +159,7 @@ pub trait RawService: Send + Sync {
     /// By default, these are all keys. So only clients with all rights can use a service that does
     /// not implement this. Return nothing for malformed operations, which the service refuses
     /// itself.
-    fn touches(&self, _client: ClientId, _operation: &[u8]) -> Vec<Touched> {
+    fn touches(&self, _client: ClientId, _owner: &Owner, _operation: &[u8]) -> Vec<Touched> {
         vec![Touched::read(KeyRange::all()), Touched::written(KeyRange::all())]
     }
 

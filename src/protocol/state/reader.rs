@@ -110,7 +110,7 @@ impl Reader {
     ) -> Option<(Option<TopicChanges>, Work)> {
         let meter = Meter::new(cap);
         let changes = meter.run(|| {
-            self.require(&meter, client, || vec![Touched::read(topic.keys.clone())]).ok()?;
+            self.require(&meter, client, |_| vec![Touched::read(topic.keys.clone())]).ok()?;
             let data = RawSnapshot::metered(&self.tree, &meter);
             let changes = self.service.changes(topic, from, max_bytes, &data)?;
             meter.count_bytes(changes.events.iter().map(|(_, event)| event.len()).sum());
@@ -124,17 +124,18 @@ impl Reader {
     fn admit(&self, meter: &Meter, client: ClientId, operation: &[u8]) -> Result<(), Denial> {
         meter.count_bytes(operation.len());
         require_version(operation, self.limits.protocol_version)?;
-        self.require(meter, client, || self.service.touches(client, operation))
+        self.require(meter, client, |owner| self.service.touches(client, owner, operation))
     }
 
     fn require(
         &self,
         meter: &Meter,
         client: ClientId,
-        touched: impl FnOnce() -> Vec<Touched>,
+        touched: impl FnOnce(&Owner) -> Vec<Touched>,
     ) -> Result<(), Denial> {
         let record = clients::client_in(&self.tree, client).filter(|record| !record.is_revoked);
-        record.ok_or(Denial::Unlisted)?.require(meter, touched)
+        let record = record.ok_or(Denial::Unlisted)?;
+        record.require(meter, || touched(&record.owner))
     }
 }
 

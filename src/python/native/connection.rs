@@ -6,47 +6,29 @@ use crate::hold::Hold;
 use crate::operation::{Operation, invalid, keys};
 use crate::outcome::{Outcome, writers_in};
 use crate::reactor::{Bound, Reactor};
-use crate::stream::{Source, Stream, name_item};
+use crate::stream::{Source, Stream};
 use pyo3::prelude::*;
-use quorate_client::internal::{Writers, await_late_answers, current_epoch};
-use quorate_client::{ClientBuilder, Error, KeyValueClient, Receipted};
+use quorate_client::internal::{RawReceipted, await_late_answers};
+use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientId, ReplicaId};
 use quorate_kv::KvOperation;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
-use tokio::task::JoinSet;
 
 const MAX_WAITING_WARNINGS: usize = 256;
-
-/// How long closing waits for abandoned waiters to leave their queues. Their leases end anyway.
-const PATIENCE_AT_CLOSE: Duration = Duration::from_secs(1);
 
 const MAX_SECONDS: f64 = 1e9;
 
 pub(crate) struct Shared {
     pub(crate) client: KeyValueClient,
     pub(crate) reactor: Reactor,
-    pub(crate) revocations: Mutex<JoinSet<()>>,
-    writers: Mutex<Arc<Writers>>,
     is_closed: AtomicBool,
     warnings: Mutex<mpsc::Receiver<String>>,
 }
 
 impl Shared {
-    /// The names of at least these clients. It asks the cluster only if one of them is new.
-    pub(crate) async fn writers(&self, wanted: &[ClientId]) -> Result<Arc<Writers>, Error> {
-        let mut writers = Arc::clone(&self.writers.lock());
-        if wanted.iter().any(|client| !writers.knows(*client)) {
-            Arc::make_mut(&mut writers).learn(&self.client, wanted.to_vec()).await?;
-            *self.writers.lock() = Arc::clone(&writers);
-        }
-        Ok(writers)
-    }
-
     /// Without this, the Rust client would call the outcome unknown, although nothing is sent.
     pub(crate) fn require_open(&self) -> Result<(), Failure> {
         if self.is_closed.load(Ordering::SeqCst) { Err(Failure::closed()) } else { Ok(()) }
@@ -91,8 +73,6 @@ impl Connection {
         Ok(Connection(reactor.bind(Arc::new(Shared {
             client: KeyValueClient::new(client),
             reactor: reactor.clone(),
-            revocations: Mutex::default(),
-            writers: Mutex::default(),
             is_closed: AtomicBool::new(false),
             warnings: Mutex::new(warnings),
         }))))
@@ -117,7 +97,7 @@ impl Connection {
         let failure = if is_read { Failure::of_read } else { Failure::of_write };
         self.call(|shared| async move {
             let (result, receipt) = if wants_receipt {
-                let Receipted { result, receipt, .. } =
+                let RawReceipted { result, receipt } =
                     shared.client.execute_with_receipt(operation).await.map_err(failure)?;
                 (result, receipt.ok().map(|receipt| receipt.to_bytes()))
             } else {
@@ -127,11 +107,11 @@ impl Connection {
                 refusal.receipt.clone_from(&receipt);
                 refusal
             })?;
-            let writers = match shared.writers(&writers_in(&outcome)).await {
+            let writers = match shared.client.writers(&writers_in(&outcome)).await {
                 Ok(writers) => writers,
                 Err(error) if is_read => return Err(Failure::of_read(error)),
                 // A write cannot be repeated, so its result and receipt matter more than the names.
-                Err(_) => Arc::clone(&shared.writers.lock()),
+                Err(_) => shared.client.known_writers(),
             };
             Ok((at.revision, Outcome::new(outcome, &writers), receipt))
         })
@@ -139,24 +119,16 @@ impl Connection {
 
     fn get(&self, key: Vec<u8>, revision: Option<u64>) -> PyResult<Call> {
         self.call(|shared| async move {
-            let found = match revision {
-                Some(revision) => shared.client.get_at(key, revision).await,
-                None => shared.client.get(key).await.map(|read| read.found),
-            };
-            let item = found.map_err(Failure::of_read)?;
-            let writer = item.as_ref().map(|item| item.writer);
-            let writers = shared.writers(writer.as_slice()).await.map_err(Failure::of_read)?;
-            Ok(Outcome::of_item(item, &writers))
+            let found = shared.client.raw_get(&key, revision).await.map_err(Failure::of_read)?;
+            let named = shared.client.name_items(Vec::from_iter(found)).await;
+            Ok(Outcome::of_item(named.map_err(Failure::of_read)?.pop()))
         })
     }
 
     fn items(&self, prefix: Vec<u8>) -> PyResult<Call> {
         self.call(|shared| async move {
-            let mut rest = shared.client.items(keys(&prefix, true));
-            // The first page fixes the revision.
-            let first = rest.next().await.map_err(Failure::of_read)?;
-            let first = first.map(|item| name_item(item, Arc::clone(&shared)));
-            Ok(Stream::new(shared, Source::Items { first, rest }))
+            let items = shared.client.items(keys(&prefix, true)).await.map_err(Failure::of_read)?;
+            Ok(Stream::new(shared, Source::Items(items)))
         })
     }
 
@@ -167,24 +139,21 @@ impl Connection {
                 Some(after) => shared.client.watch_after(keys, after),
                 None => shared.client.watch(keys).await.map_err(Failure::of_read)?,
             };
-            let rest = watch.with_previous_of(Vec::new());
-            Ok(Stream::new(shared, Source::Changes { first: None, rest }))
+            Ok(Stream::new(shared, Source::Changes(watch)))
         })
     }
 
     fn change_requests(&self) -> PyResult<Call> {
         self.call(|shared| async move {
             let all = shared.client.change_requests().await.map_err(Failure::of_read)?;
-            let numbers = all.iter().map(|request| request.number).collect();
-            Ok(Stream::new(shared, Source::Requests { numbers, watch: None }))
+            Ok(Stream::new(shared, Source::Requests(all)))
         })
     }
 
     fn watch_change_requests(&self) -> PyResult<Call> {
         self.call(|shared| async move {
-            let watch =
-                Some(shared.client.watch_change_requests().await.map_err(Failure::of_read)?);
-            Ok(Stream::new(shared, Source::Requests { numbers: Default::default(), watch }))
+            let watch = shared.client.watch_change_requests().await.map_err(Failure::of_read)?;
+            Ok(Stream::new(shared, Source::WaitingRequests(watch)))
         })
     }
 
@@ -195,14 +164,7 @@ impl Connection {
     }
 
     fn wrong_answers(&self) -> PyResult<Call> {
-        self.call(|shared| async move {
-            let counts = shared.client.wrong_answers().await;
-            let epoch = current_epoch(shared.client.client());
-            let name = |id| {
-                epoch.member(ReplicaId(id)).map_or(id.to_string(), |member| member.name.to_string())
-            };
-            Ok(BTreeMap::from_iter(counts.into_iter().map(|(id, count)| (name(id), count))))
-        })
+        self.call(|shared| async move { Ok(shared.client.wrong_answers().await) })
     }
 
     /// Goes on even if its caller stops waiting.
@@ -210,9 +172,7 @@ impl Connection {
         self.0.with(|shared, reactor| {
             shared.is_closed.store(true, Ordering::SeqCst);
             let client = shared.client.clone();
-            let revocations = std::mem::take(&mut *shared.revocations.lock());
             let closing = tokio::spawn(async move {
-                let _ = tokio::time::timeout(PATIENCE_AT_CLOSE, revocations.join_all()).await;
                 // A short script must be warned of a liar, too.
                 await_late_answers(client.client()).await;
                 client.close().await;

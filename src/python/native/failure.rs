@@ -2,7 +2,10 @@
 
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
-use quorate_client::{Denial, Error, KvRefusal, SubmitError};
+use quorate_client::Error;
+use quorate_kv::KvRefusal;
+use quorate_session::SubmitError;
+use quorate_state::Denial;
 
 pyo3::create_exception!(_native, NativeError, PyException);
 
@@ -45,7 +48,7 @@ impl Failure {
     pub(crate) fn of_read(error: Error) -> Failure {
         match error {
             Error::Closed => Failure::closed(),
-            Error::Service(refusal) => Failure::of_refusal(&refusal),
+            Error::Refused(refusal) => Failure::of_refusal(&refusal),
             Error::Unknown { declined: Some(refusal), .. } => {
                 Failure::new(Kind::Unavailable, refusal)
             }
@@ -62,10 +65,10 @@ impl Failure {
             |reason: &str| Failure { reason: reason.into(), ..Failure::new(Kind::Refused, &error) };
         let kind = match &error {
             // The operation was executed, and only its result was dropped.
-            Error::Service(KvRefusal::Denied(denial @ Denial::ResultTooLarge { .. })) => {
+            Error::Refused(KvRefusal::Denied(denial @ Denial::ResultTooLarge { .. })) => {
                 return Failure::new(Kind::OutcomeUnknown, denial);
             }
-            Error::Service(refusal) => return Failure::of_refusal(refusal),
+            Error::Refused(refusal) => return Failure::of_refusal(refusal),
             Error::NotAuthorised(_) => return refused("client not listed"),
             Error::InvalidRequest(SubmitError::TooManyBytes { .. }) => {
                 return refused("request too large");

@@ -5,8 +5,8 @@ use crate::connection::Shared;
 use crate::failure::Failure;
 use crate::reactor::Bound;
 use pyo3::prelude::*;
-use quorate_client::{Lease, LeaseId, Lock};
-use quorate_kv::LeaseOperation;
+use quorate_client::{Lease, Lock};
+use quorate_kv::{LeaseId, LeaseOperation};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -29,26 +29,6 @@ impl Held {
             Held::Lease(lease) => lease.lost().await,
             Held::Lock(lock) => lock.lost().await,
         }
-    }
-}
-
-/// Revokes a lease unless it is disarmed. A dropped lease does that, too, but closing the client would
-/// not wait for it. And after Ctrl-C, closing is what comes next.
-struct Abandonment<'a>(&'a Shared, LeaseId);
-
-impl Abandonment<'_> {
-    fn disarm(self) {
-        std::mem::forget(self);
-    }
-}
-
-impl Drop for Abandonment<'_> {
-    fn drop(&mut self) {
-        let Abandonment(shared, lease) = *self;
-        let client = shared.client.clone();
-        let mut revocations = shared.revocations.lock();
-        while revocations.try_join_next().is_some() {}
-        revocations.spawn(async move { drop(client.lease(LeaseOperation::Revoke(lease)).await) });
     }
 }
 
@@ -79,9 +59,7 @@ impl Hold {
     ) -> Result<Hold, Failure> {
         let lease = shared.client.grant(ttl).await.map_err(Failure::of_read)?;
         let Some(name) = lock else { return Ok(Hold::new(shared, Held::Lease(lease))) };
-        let abandonment = Abandonment(&shared, lease.id());
         let lock = Lock::acquire(lease, &name, b"").await.map_err(Failure::of_read)?;
-        abandonment.disarm();
         Ok(Hold {
             token: lock.token(),
             key: lock.key().to_vec(),
@@ -90,7 +68,7 @@ impl Hold {
     }
 
     fn new(shared: Arc<Shared>, held: Held) -> Hold {
-        let lease = held.lease().id().0;
+        let lease = held.lease().id();
         let reactor = shared.reactor.clone();
         let state = reactor.bind(State { shared, held: watch::Sender::new(Some(Arc::new(held))) });
         Hold { state, lease, token: 0, key: Vec::new() }
@@ -124,11 +102,7 @@ impl Hold {
     /// Releases it in the background.
     fn abandon(&self) {
         // A forked child has nothing to release.
-        let _ = self.state.with(|state, _| {
-            if let Some(held) = state.held.send_replace(None) {
-                drop(Abandonment(&state.shared, held.lease().id()));
-            }
-        });
+        let _ = self.state.with(|state, _| drop(state.held.send_replace(None)));
     }
 
     fn release(&self) -> Result<Call, Failure> {
@@ -138,8 +112,7 @@ impl Hold {
             reactor.call(async move {
                 let Some(held) = held else { return Ok(()) };
                 shared.require_open()?;
-                let lease = held.lease().id();
-                let abandonment = Abandonment(&shared, lease);
+                let lease = LeaseId(held.lease().id());
                 let revoked = match Arc::try_unwrap(held) {
                     Ok(Held::Lease(lease)) => lease.revoke().await,
                     Ok(Held::Lock(lock)) => lock.unlock().await,
@@ -148,7 +121,6 @@ impl Hold {
                         shared.client.lease(LeaseOperation::Revoke(lease)).await.map(drop)
                     }
                 };
-                abandonment.disarm();
                 revoked.map_err(Failure::of_write)
             })
         })

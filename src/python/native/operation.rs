@@ -2,10 +2,11 @@
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use quorate_client::{
-    Action, Compare, Delete, Edit, KeyRange, LeaseId, Put, Range, Relation, Target,
+use quorate_client::KeyRange;
+use quorate_kv::{
+    Action, Block, Compare, ConsentOperation, Delete, Edit, HistoryQuery, KvOperation, LeaseId,
+    Put, Range, Relation, Target,
 };
-use quorate_kv::{Block, ConsentOperation, HistoryQuery, KvOperation};
 
 pub(crate) fn invalid(problem: impl ToString) -> PyErr {
     PyValueError::new_err(problem.to_string())

@@ -1,11 +1,10 @@
 //! Results as dictionaries, with the fields of the classes in `_results.py`.
 
 use pyo3::prelude::*;
-use quorate_client::internal::Writers;
-use quorate_client::{
-    ChangeRequest, Edit, Event, HistoryLine, Item, KvOutcome, LeaseId, RequestStatus,
-};
+use quorate_client::internal::{Requested, Writers};
+use quorate_client::{ChangeRequest, Edit, Event, Item};
 use quorate_core::types::ClientId;
+use quorate_kv::{HistoryLine, KvOutcome};
 
 #[derive(Clone, IntoPyObject)]
 pub(crate) struct PlainItem {
@@ -19,19 +18,12 @@ pub(crate) struct PlainItem {
     party: Option<String>,
 }
 
-impl PlainItem {
-    fn new(item: Item, writers: &Writers) -> PlainItem {
-        let Item { key, value, created, modified, version, lease, writer } = item;
-        PlainItem {
-            key: key.to_vec(),
-            value: value.to_vec(),
-            created,
-            modified,
-            version,
-            lease: (lease != LeaseId::NONE).then_some(lease.0),
-            writer: writers.name(Some(writer)),
-            party: writers.party(writer).map(ToString::to_string),
-        }
+impl From<Item> for PlainItem {
+    fn from(item: Item) -> PlainItem {
+        let Item { key, value, created, modified, version, lease, writer, party, .. } = item;
+        let key = key.to_vec();
+        let value = value.to_vec();
+        PlainItem { key, value, created, modified, version, lease, writer, party }
     }
 }
 
@@ -115,7 +107,7 @@ pub(crate) enum Outcome {
     },
     Request {
         number: u64,
-        status: &'static str,
+        status: String,
         proposer: String,
         consents: Vec<String>,
         withdrawn: Vec<String>,
@@ -125,45 +117,44 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    pub(crate) fn of_request(request: ChangeRequest, edits: Vec<Edit>) -> Outcome {
-        let convert = |Edit { key, value, replaces }| PlainEdit {
+    pub(crate) fn of_request(request: ChangeRequest) -> Outcome {
+        let convert = |Edit { key, value, replaces, .. }| PlainEdit {
             key: key.to_vec(),
             value: value.map(|value| value.to_vec()),
             replaces,
         };
         Outcome::Request {
             number: request.number,
-            status: request.status.name(),
-            proposer: request.proposer.to_string(),
-            consents: request.consents.iter().map(|consent| consent.party.to_string()).collect(),
-            withdrawn: request.withdrawn.iter().map(ToString::to_string).collect(),
-            executed_at: match request.status {
-                RequestStatus::Executed(revision) => Some(revision),
-                _ => None,
-            },
-            edits: edits.into_iter().map(convert).collect(),
+            status: format!("{:?}", request.status).to_lowercase(),
+            proposer: request.proposer,
+            consents: request.consents,
+            withdrawn: request.withdrawn,
+            executed_at: request.executed_at,
+            edits: request.edits.into_iter().map(convert).collect(),
         }
     }
 
-    pub(crate) fn of_item(item: Option<Item>, writers: &Writers) -> Outcome {
-        Outcome::Item(item.map(|item| PlainItem::new(item, writers)))
+    pub(crate) fn of_item(item: Option<Item>) -> Outcome {
+        Outcome::Item(item.map(PlainItem::from))
     }
 
-    pub(crate) fn of_event(event: Event, writers: &Writers) -> Outcome {
-        let Event { key, item, revision, writer, .. } = event;
+    pub(crate) fn of_event(event: Event) -> Outcome {
+        let Event { key, item, revision, writer, party, .. } = event;
         Outcome::Event {
             key: key.to_vec(),
-            item: item.map(|item| PlainItem::new(item, writers)),
+            item: item.map(PlainItem::from),
             revision,
-            writer: writer.map(|writer| writers.name(Some(writer))),
-            party: writer.and_then(|writer| writers.party(writer)).map(ToString::to_string),
+            writer,
+            party,
         }
     }
 
     /// `writers` must know the clients that [`writers_in`] finds.
     pub(crate) fn new(outcome: KvOutcome, writers: &Writers) -> Outcome {
         match outcome {
-            KvOutcome::Range { items, .. } => Outcome::of_item(items.into_iter().next(), writers),
+            KvOutcome::Range { items, .. } => {
+                Outcome::of_item(items.into_iter().next().map(|item| Item::new(item, writers)))
+            }
             KvOutcome::Deleted { count, .. } => Outcome::Count(count),
             // Our transactions have one block.
             KvOutcome::Txn(blocks) => Outcome::Txn {
@@ -174,7 +165,12 @@ impl Outcome {
                     .map(|outcome| Outcome::new(outcome, writers))
                     .collect(),
             },
-            KvOutcome::Request(request, edits) => Outcome::of_request(*request, edits.0),
+            KvOutcome::Request(request, edits) => {
+                Outcome::of_request(ChangeRequest::new(Requested {
+                    request: *request,
+                    edits: edits.0,
+                }))
+            }
             KvOutcome::History(page) => Outcome::History {
                 present: page.present,
                 lines: page.lines.iter().map(PlainLine::from).collect(),

@@ -3,8 +3,9 @@
 use crate::failure::{Failure, Kind};
 use crate::operation::invalid;
 use pyo3::prelude::*;
-use quorate_client::verify::{Question, ReceiptVerifier, VerifyError};
-use quorate_receipt::QuestionOptions;
+use quorate_client::verify::ReceiptVerifier;
+use quorate_core::crypto::ClusterId;
+use quorate_receipt::{Question, QuestionOptions, VerifyError};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -64,13 +65,13 @@ pub(crate) fn verify(
     restored: Option<PathBuf>,
 ) -> PyResult<Verdict> {
     let question = question.into_question()?;
-    let cluster_id = cluster_id.parse().map_err(invalid)?;
+    cluster_id.parse::<ClusterId>().map_err(invalid)?;
     let mut verifier =
         ReceiptVerifier::from_file(cluster, cluster_id).map_err(Failure::of_config)?;
     if let Some(path) = restored {
         verifier = verifier.restored_as(path).map_err(Failure::of_config)?;
     }
-    let verdict = verifier.verify(receipt, &question).map_err(|error| match error {
+    let verdict = verifier.raw_verify(receipt, &question).map_err(|error| match error {
         // The receipt may be genuine, so this must not look like a verdict.
         VerifyError::Version(_) | VerifyError::Programs => Failure::new(Kind::Config, error),
         _ => Failure::new(Kind::NotProven, error),

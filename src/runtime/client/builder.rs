@@ -158,6 +158,8 @@ impl ClientBuilder {
             service: self.service,
             epoch,
             wrong_answers,
+            writers: Arc::default(),
+            leases: Arc::default(),
             offences,
             peers,
             endpoint: Some(endpoint),

@@ -4,8 +4,10 @@ use super::abuse::Offences;
 use super::callers::{Call, ReplyTo};
 use super::error::Error;
 use super::health;
+use super::lease::OpenLeases;
 use super::subscriptions::Subscription;
 use super::task::{Command, Submission};
+use super::writers::Writers;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Instant, Span};
 use quorate_core::wire::{self, Blob};
@@ -42,6 +44,8 @@ pub struct Client {
     pub(super) service: Option<Arc<dyn RawService>>,
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
+    pub(super) writers: Arc<Mutex<Arc<Writers>>>,
+    pub(super) leases: Arc<OpenLeases>,
     pub(super) offences: watch::Receiver<Offences>,
     /// The connections to the replicas. The reference is weak because the background task owns
     /// them.
@@ -58,7 +62,12 @@ quorate_core::debug_as_name!(Client);
 
 impl Client {
     /// Closes the client and all its clones. Requests in progress fail with [`Error::Closed`].
+    ///
+    /// First, this revokes the client's leases, and thereby releases its locks, so that the next
+    /// holder need not wait for them to expire. That includes the leases that you have just dropped.
+    /// If the cluster does not answer within three seconds, they are left to expire.
     pub async fn close(self) {
+        self.leases.revoke_all(&self).await;
         let (done, closed) = oneshot::channel();
         if self.commands.send(Command::Close(done)).await.is_ok() {
             // An error means that the task has ended already.
@@ -66,8 +75,8 @@ impl Client {
         }
     }
 
-    /// How many wrong answers each replica has given to this client and its clones, by replica ID.
-    /// The other replicas outvoted these answers, so the client never returned them. Replicas that
+    /// How many wrong answers each replica has given to this client and its clones, by the
+    /// replica's name, which is usually that of its party. The other replicas outvoted these answers, so the client never returned them. Replicas that
     /// gave no wrong answer are not listed.
     ///
     /// This assumes that all Quorate releases in the cluster execute requests in the same way. If
@@ -88,9 +97,12 @@ impl Client {
     /// - a replica that is silent, or lies only to others.
     ///
     /// In a test, repeat the request until the liar is listed.
-    pub async fn wrong_answers(&self) -> BTreeMap<u16, u64> {
+    pub async fn wrong_answers(&self) -> BTreeMap<String, u64> {
         health::await_late_answers(self).await;
-        health::wrong_answers(self).into_iter().map(|(replica, count)| (replica.0, count)).collect()
+        let epoch = health::current_epoch(self);
+        let name =
+            |id| epoch.member(id).map_or_else(|| id.to_string(), |member| member.name.to_string());
+        health::wrong_answers(self).into_iter().map(|(id, count)| (name(id), count)).collect()
     }
 
     /// Waits until a watch has made progress, however long that takes. If the caller drops this
@@ -151,6 +163,16 @@ impl Client {
         operations: Vec<Blob>,
     ) -> Result<(Vec<Done>, Result<Vec<Receipt>, ReceiptFailure>), Error> {
         self.call(|reply| Call::SubmitWithReceipts(operations, reply)).await
+    }
+
+    /// Executes one operation, and requests its receipt.
+    pub(crate) async fn submit_with_receipt(
+        &self,
+        operation: Blob,
+    ) -> Result<(Done, Result<Receipt, ReceiptFailure>), Error> {
+        let (mut done, receipts) = self.submit_with_receipts(vec![operation]).await?;
+        let receipt = receipts.map(|mut receipts| receipts.pop()).transpose();
+        done.pop().zip(receipt).ok_or(Error::Unreadable)
     }
 
     /// Reads the latest data from a quorum of replicas (RD-2). If the replicas do not agree in

@@ -1,129 +1,176 @@
 //! Changes keys that a consent policy protects. Such keys change only through a change request that
 //! enough parties (the organisations that share the cluster) have approved.
 
-use super::{Error, KeyValueClient, ReadMode};
-use quorate_core::wire::Blob;
-use quorate_kv::{
-    ChangeRequest, ConsentOperation, Edit, KvOperation, KvOutcome, KvRefusal, MAX_KEPT_REQUESTS,
-    MAX_LISTED_REQUESTS, RequestStatus,
-};
-
-/// A change request with its edits.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Requested {
-    /// The status of the request, and which parties have consented.
-    pub request: ChangeRequest,
-    /// The changes that the request makes to keys.
-    pub edits: Vec<Edit>,
-}
-
-/// The value that an edit replaces.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum Replaced {
-    /// The key does not exist.
-    Nothing,
-    /// The key has this value.
-    Value(Blob),
-    /// The request is closed, and the earlier value has been compacted out of the history.
-    Compacted,
-}
-
-impl Requested {
-    /// Converts the outcome of an operation on one request.
-    #[doc(hidden)]
-    pub fn from_outcome(outcome: KvOutcome) -> Result<Requested, Error> {
-        let KvOutcome::Request(request, edits) = outcome else { return Err(Error::Unreadable) };
-        Ok(Requested { request: *request, edits: edits.0 })
-    }
-
-    /// The revision at which the edits were applied, or `None` if the request has not been
-    /// executed.
-    pub fn executed_at(&self) -> Option<u64> {
-        let RequestStatus::Executed(revision) = self.request.status else { return None };
-        Some(revision)
-    }
-}
+use crate::raw::{RawReceipted, Requested};
+use crate::results::{bytes_of, names, system_time};
+use crate::{Error, KeyValueClient, Receipted};
+use bytes::Bytes;
+use quorate_kv::{self as raw, ConsentOperation, KvOperation};
+use std::time::SystemTime;
 
 /// Change requests. Keys under a consent policy change only when enough parties have approved a
 /// request. The client acts on behalf of its party (its organisation), and needs the rights to the
 /// whole key prefix that the policy covers.
-///
-/// ```no_run
-/// use quorate_client::{Error, KeyValueClient};
-///
-/// /// Approves each request that only creates or replaces short values.
-/// async fn review(client: &KeyValueClient) -> Result<(), Error> {
-///     for open in client.change_requests().await?.iter().filter(|it| !it.awaited().is_empty()) {
-///         let edits = client.change_request(open.number).await?.edits;
-///         if edits.iter().all(|edit| edit.value.as_ref().is_some_and(|value| value.len() <= 64)) {
-///             client.approve(open.number).await?;
-///         }
-///     }
-///     Ok(())
-/// }
-/// ```
 impl KeyValueClient {
     /// Opens a change request for these edits, and gives it the consent of this client's party. All
     /// the keys must be under the same consent policy.
-    pub async fn request_change(&self, edits: Vec<Edit>) -> Result<Requested, Error> {
-        self.decide(ConsentOperation::Propose(edits.into())).await
+    pub async fn request_change(
+        &self,
+        edits: impl IntoIterator<Item = Edit>,
+    ) -> Result<ChangeRequest, Error> {
+        let edits = edits.into_iter().map(|Edit { key, value, replaces }| raw::Edit {
+            key: key[..].into(),
+            value: value.map(|value| value[..].into()),
+            replaces,
+        });
+        self.decide(ConsentOperation::Propose(edits.collect())).await
     }
 
     /// Gives this party's consent to a change request. If this is the last consent that the request
     /// needs, its edits are applied at once.
-    pub async fn approve(&self, number: u64) -> Result<Requested, Error> {
+    pub async fn approve(&self, number: u64) -> Result<ChangeRequest, Error> {
         self.decide(ConsentOperation::Approve(number)).await
+    }
+
+    /// Like [`KeyValueClient::approve`], with a receipt. That of the last approval proves the change.
+    pub async fn approve_with_receipt(
+        &self,
+        number: u64,
+    ) -> Result<Receipted<ChangeRequest>, Error> {
+        let approval = KvOperation::Consent(ConsentOperation::Approve(number));
+        let RawReceipted { result, receipt } = self.execute_with_receipt(approval).await?;
+        let requested = result.and_then(|(_, outcome)| Requested::from_outcome(outcome));
+        Ok(Receipted::new(requested.map(ChangeRequest::new), receipt))
     }
 
     /// Withdraws this party's consent from a change request, or declines to give it. The party
     /// cannot approve that request afterwards.
-    pub async fn withdraw(&self, number: u64) -> Result<Requested, Error> {
+    pub async fn withdraw(&self, number: u64) -> Result<ChangeRequest, Error> {
         self.decide(ConsentOperation::Withdraw(number)).await
     }
 
     /// Reads a change request.
-    pub async fn change_request(&self, number: u64) -> Result<Requested, Error> {
-        let show = KvOperation::Consent(ConsentOperation::Show(number));
-        Requested::from_outcome(self.read(show, ReadMode::Quorum).await?.1)
+    pub async fn change_request(&self, number: u64) -> Result<ChangeRequest, Error> {
+        self.raw_change_request(number).await.map(ChangeRequest::new)
     }
 
-    /// Lists the change requests that the client is allowed to see, oldest first. The list includes
-    /// closed requests for as long as the store keeps them.
-    pub async fn change_requests(&self) -> Result<Vec<ChangeRequest>, Error> {
-        let mut all: Vec<ChangeRequest> = Vec::new();
-        loop {
-            let list = ConsentOperation::List(all.last().map_or(0, |last| last.number));
-            let (_, outcome) = self.read(KvOperation::Consent(list), ReadMode::Quorum).await?;
-            let KvOutcome::Requests(page) = outcome else { return Err(Error::Unreadable) };
-            let is_last = page.len() < MAX_LISTED_REQUESTS;
-            all.extend(page);
-            // If parties keep opening requests, we might never reach the last page. So we stop at
-            // the number of requests that the store keeps: any further request was opened after
-            // this call began.
-            if is_last || all.len() >= MAX_KEPT_REQUESTS {
-                return Ok(all);
-            }
+    async fn decide(&self, operation: ConsentOperation) -> Result<ChangeRequest, Error> {
+        let (_, outcome) = self.execute(KvOperation::Consent(operation)).await?;
+        Requested::from_outcome(outcome).map(ChangeRequest::new)
+    }
+}
+
+/// Edits that need the consent of several parties.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ChangeRequest {
+    /// The number by which the parties approve it.
+    pub number: u64,
+    /// What has become of it.
+    pub status: RequestStatus,
+    /// The party that proposed it.
+    pub proposer: String,
+    /// When it was proposed, by the time that the replicas agreed on.
+    pub time: SystemTime,
+    /// The parties whose consent counts, or counted when the request was executed.
+    pub consents: Vec<String>,
+    /// The parties that have withdrawn or declined.
+    pub withdrawn: Vec<String>,
+    /// The parties that can still consent, if the request is open.
+    pub awaited: Vec<String>,
+    /// The revision at which the edits were applied, if the request was executed.
+    pub executed_at: Option<u64>,
+    /// What it does to the keys.
+    pub edits: Vec<Edit>,
+}
+
+impl ChangeRequest {
+    #[doc(hidden)]
+    pub fn new(requested: Requested) -> ChangeRequest {
+        let Requested { request, edits } = requested;
+        let edits = edits.into_iter().map(|raw::Edit { key, value, replaces }| Edit {
+            key: bytes_of(key),
+            value: value.map(bytes_of),
+            replaces,
+        });
+        ChangeRequest {
+            number: request.number,
+            status: RequestStatus::new(request.status),
+            proposer: request.proposer.to_string(),
+            time: system_time(request.time),
+            consents: names(&request.approvers()),
+            withdrawn: names(&request.withdrawn),
+            awaited: names(&request.awaited()),
+            executed_at: match request.status {
+                raw::RequestStatus::Executed(revision) => Some(revision),
+                _ => None,
+            },
+            edits: edits.collect(),
         }
     }
+}
 
-    /// Reads the value that an edit of a request replaces.
-    pub async fn replaced_by(&self, edit: &Edit) -> Result<Replaced, Error> {
-        let Some(revision) = edit.replaces.filter(|revision| *revision > 0) else {
-            return Ok(Replaced::Nothing);
-        };
-        let item = match self.get(&edit.key).await?.found {
-            Some(current) if current.modified == revision => Some(current),
-            _ => match self.get_at(&edit.key, revision).await {
-                Err(Error::Service(KvRefusal::Compacted)) => None,
-                earlier => earlier?,
-            },
-        };
-        Ok(item.map_or(Replaced::Compacted, |item| Replaced::Value(item.value)))
+/// What has become of a change request. One that is no longer open never opens again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum RequestStatus {
+    /// It waits for consents.
+    Open,
+    /// Its edits were made.
+    Executed,
+    /// Its proposer has withdrawn it.
+    Withdrawn,
+    /// Too few parties are left that have not withdrawn.
+    Rejected,
+    /// Another request has changed one of its keys.
+    Stale,
+    /// Its policy has changed, or the consent of its proposer has lapsed.
+    Superseded,
+}
+
+impl RequestStatus {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn new(status: raw::RequestStatus) -> RequestStatus {
+        match status {
+            raw::RequestStatus::Open => RequestStatus::Open,
+            raw::RequestStatus::Executed(_) => RequestStatus::Executed,
+            raw::RequestStatus::Withdrawn => RequestStatus::Withdrawn,
+            raw::RequestStatus::Rejected => RequestStatus::Rejected,
+            raw::RequestStatus::Stale => RequestStatus::Stale,
+            raw::RequestStatus::Superseded => RequestStatus::Superseded,
+            _ => quorate_core::unknown_variant(),
+        }
+    }
+}
+
+/// What a change request does to one key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Edit {
+    /// The key.
+    pub key: Bytes,
+    /// The new value, or `None` to delete the key.
+    pub value: Option<Bytes>,
+    /// The revision at which the key must have been modified last, or 0 if it must not exist. If you
+    /// leave this out, the store fills it in when the request is opened.
+    pub replaces: Option<u64>,
+}
+
+impl Edit {
+    /// Writes a key, whatever its value is when the request is opened.
+    pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Edit {
+        Edit { value: Some(Bytes::copy_from_slice(value.as_ref())), ..Edit::delete(key) }
     }
 
-    async fn decide(&self, operation: ConsentOperation) -> Result<Requested, Error> {
-        Requested::from_outcome(self.execute(KvOperation::Consent(operation)).await?.1)
+    /// Deletes a key, which must exist.
+    pub fn delete(key: impl AsRef<[u8]>) -> Edit {
+        Edit { key: Bytes::copy_from_slice(key.as_ref()), value: None, replaces: None }
+    }
+
+    /// Makes the request fail unless the key was last modified at this revision. Use this if you
+    /// have computed the new value from the old one, and pass 0 if the key did not exist.
+    #[must_use]
+    pub fn replacing(self, modified: u64) -> Edit {
+        Edit { replaces: Some(modified), ..self }
     }
 }

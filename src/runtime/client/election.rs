@@ -1,7 +1,7 @@
 //! Leader election, built on locks.
 
-use super::{Error, KeyValueClient, Lock, ReadMode, Watch};
-use quorate_kv::{Item, KvRefusal, Range};
+use crate::{Error, Found, Item, KeyValueClient, Lock, Watch};
+use quorate_kv::{KvRefusal, Range};
 use quorate_session::lease::queue;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// let leadership = election.campaign("host-1", std::time::Duration::from_secs(15)).await?;
 /// println!("leading with token {}", leadership.token());
 /// leadership.unlock().await?;
-/// println!("the successor: {:?}", election.leader().await?);
+/// println!("the successor: {:?}", election.leader().await?.item);
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
@@ -35,16 +35,16 @@ impl Election {
     /// Waits until this client is the leader. Other clients then see `value` as the leader's value.
     /// To resign, release the returned lock.
     ///
-    /// Fails with [`KvRefusal::NoLease`] if the candidate loses its lease or its key while it
-    /// waits.
+    /// Fails with [`Refusal::NoLease`](crate::Refusal::NoLease) if the candidate loses its lease or
+    /// its key while it waits.
     pub async fn campaign(&self, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, Error> {
         self.client.lock(&self.name, value.as_ref(), ttl).await
     }
 
     /// The key and value of the leader, if there is one. [`Item::created`] is its fencing token.
-    pub async fn leader(&self) -> Result<Option<Item>, Error> {
-        let first = Range { limit: 1, ..queue(&self.name) };
-        Ok(self.client.range(first, ReadMode::Quorum).await?.found.items.pop())
+    pub async fn leader(&self) -> Result<Found, Error> {
+        let first = |revision| self.client.find(Range { limit: 1, revision, ..queue(&self.name) });
+        self.client.at_latest_revision(first).await
     }
 
     /// Follows the leaders, beginning with the current one.
@@ -98,14 +98,14 @@ impl Leaders {
             match self.changes.next().await {
                 // The watch has missed changes. We only need the current leader, so we start a new
                 // watch and read the leader again.
-                Err(Error::Service(KvRefusal::Compacted)) => {
+                Err(Error::Refused(KvRefusal::Compacted)) => {
                     self.changes = self.election.observe().await?.changes;
                 }
                 change => drop(change?),
             }
             self.must_read = true;
         }
-        let leader = self.election.leader().await?;
+        let leader = self.election.leader().await?.item;
         self.must_read = false;
         Ok(leader)
     }

@@ -5,8 +5,14 @@ use quorate_kv::KvRefusal;
 use quorate_net::endpoint::BadEndpoint;
 use quorate_net::{DisconnectCause, Disconnection};
 use quorate_session::{ReadFailure, SubmitError};
-use quorate_state::{Denial, Refusal};
+use quorate_state::{self as state, Denial};
 use std::fmt;
+use std::time::Duration;
+
+/// Pause before a retry, after too few replicas have answered.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+const SEE_STATUS: &str = "run 'quorate status' to see which replicas are missing";
 
 /// The replicas to which the client has no connection. Display this value to see their names and
 /// why each one is disconnected.
@@ -57,38 +63,42 @@ impl fmt::Display for DisconnectedReplicas {
 }
 
 /// Why a request or read failed, or why its outcome is unknown.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+///
+/// Its `Debug` output is the same message as its `Display` output, so you can return it from `main`.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The service refused the operation, so it had no effect. The exception is
-    /// [`Denial::ResultTooLarge`], where the operation was executed and only its result was
-    /// dropped.
+    /// The store refused the operation, and [`Error::refusal`] says why. The operation had no effect,
+    /// except after [`Refusal::ResultTooLarge`].
     #[error("the service refused the operation: {0}")]
-    Service(KvRefusal),
+    Refused(#[doc(hidden)] KvRefusal),
     /// The operation may have been executed, or may still be. Do not treat this as a failure.
     ///
     /// See [the crate's documentation](crate) for how to find out.
     #[error(
         "the outcome is unknown: {}; the operation may have been executed, or may still be, so \
-         check its effect before you repeat it",
-        why_unknown(*declined, missing)
+         check its effect before you repeat it{}",
+        why_unknown(*declined, missing),
+        if declined.is_none() { format!("; {SEE_STATUS}") } else { String::new() }
     )]
     Unknown {
         /// The reason for the latest refusal of the request by at least `f + 1` replicas, or `None`
         /// if the request simply timed out.
         #[doc(hidden)]
-        declined: Option<Refusal>,
+        declined: Option<state::Refusal>,
         /// The replicas without a connection.
         missing: DisconnectedReplicas,
     },
     /// The request was never sent. The operation will never be executed.
-    #[error("nothing was sent before the timeout, so the operation had no effect: {missing}")]
+    #[error(
+        "nothing was sent before the timeout, so the operation had no effect: {missing}; {SEE_STATUS}"
+    )]
     NotSent {
         /// The replicas without a connection.
         missing: DisconnectedReplicas,
     },
     /// Too few replicas answered a read.
-    #[error("too few replicas answered in time: {missing}")]
+    #[error("too few replicas answered in time: {missing}; {SEE_STATUS}")]
     NoQuorum {
         /// The replicas without a connection.
         missing: DisconnectedReplicas,
@@ -98,25 +108,71 @@ pub enum Error {
     NotAuthorised(String),
     /// The read failed.
     #[error(transparent)]
-    ReadFailure(ReadFailure),
+    ReadFailure(#[doc(hidden)] ReadFailure),
     /// The request exceeds a limit. Nothing was sent.
     #[error(transparent)]
-    InvalidRequest(SubmitError),
+    InvalidRequest(#[doc(hidden)] SubmitError),
     /// The result cannot be decoded.
     #[error(
         "the answer cannot be decoded: the cluster replicates another service, or runs another \
-         version"
+         version; 'quorate status' shows which"
     )]
     Unreadable,
     /// The client was closed, or its task failed.
     #[error(
         "the client was closed or failed: operations in progress may have been executed, or may \
-         still be"
+         still be; connect a new client to go on"
     )]
     Closed,
 }
 
+quorate_core::debug_as_display!(Error);
+
+/// Why the store has refused an operation. The error's message has the details and the remedy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// The revision was deleted from the history. Read the current keys instead.
+    Compacted,
+    /// The lease has ended, and any lock that was held through it is lost.
+    NoLease,
+    /// The client lacks a right.
+    Forbidden,
+    /// A policy forbids the change, or the change request cannot be made or approved.
+    Policy,
+    /// The store is full, or the quota of the client or of its party.
+    Full,
+    /// The client has exceeded its rate limit, and can try again after this time.
+    RateLimited(Duration),
+    /// The operation was executed, but its result was too large to return.
+    ResultTooLarge,
+    /// Any other reason, such as an empty key or a transaction with too many actions. Later releases
+    /// may give some of these reasons a variant of their own.
+    Other,
+}
+
 impl Error {
+    /// Why the store has refused the operation, or `None` for any other error.
+    pub fn refusal(&self) -> Option<Refusal> {
+        let Error::Refused(refusal) = self else { return None };
+        Some(match refusal {
+            KvRefusal::Compacted => Refusal::Compacted,
+            KvRefusal::NoLease { .. } => Refusal::NoLease,
+            KvRefusal::Denied(Denial::Forbidden { .. } | Denial::Unlisted)
+            | KvRefusal::OtherLease { .. }
+            | KvRefusal::ReadOnly => Refusal::Forbidden,
+            KvRefusal::Policy(_) => Refusal::Policy,
+            KvRefusal::Full { .. } | KvRefusal::Quota { .. } | KvRefusal::PartyQuota { .. } => {
+                Refusal::Full
+            }
+            KvRefusal::Denied(Denial::RateLimited { retry_after }) => {
+                Refusal::RateLimited(Duration::from(*retry_after))
+            }
+            KvRefusal::Denied(Denial::ResultTooLarge { .. }) => Refusal::ResultTooLarge,
+            _ => Refusal::Other,
+        })
+    }
+
     /// Whether the operation may have been executed, or may still be. If this returns `false`, it
     /// is safe to send the operation again.
     ///
@@ -128,9 +184,9 @@ impl Error {
     pub fn may_have_taken_effect(&self) -> bool {
         match self {
             // The operation was executed, and only its result was dropped.
-            Error::Service(KvRefusal::Denied(Denial::ResultTooLarge { .. })) => true,
+            Error::Refused(KvRefusal::Denied(Denial::ResultTooLarge { .. })) => true,
             Error::Unknown { .. } | Error::Unreadable | Error::Closed => true,
-            Error::Service(_)
+            Error::Refused(_)
             | Error::NotSent { .. }
             | Error::NoQuorum { .. }
             | Error::NotAuthorised(_)
@@ -143,9 +199,11 @@ impl Error {
     /// session expired. You can retry the request if executing it twice would be harmless.
     pub fn is_outage(&self) -> bool {
         match self {
-            Error::Unknown { declined, .. } => *declined != Some(Refusal::Unlisted),
+            Error::Unknown { declined, .. } => *declined != Some(state::Refusal::Unlisted),
             Error::NotSent { .. } | Error::NoQuorum { .. } => true,
-            Error::ReadFailure(failure) => *failure == ReadFailure::Declined(Refusal::Expired),
+            Error::ReadFailure(failure) => {
+                *failure == ReadFailure::Declined(state::Refusal::Expired)
+            }
             _ => false,
         }
     }
@@ -154,8 +212,8 @@ impl Error {
     /// unknown outcome becomes a plain failure.
     pub(super) fn of_read(self) -> Error {
         match self {
-            Error::Unknown { declined: Some(Refusal::Expired), .. } => {
-                Error::ReadFailure(ReadFailure::Declined(Refusal::Expired))
+            Error::Unknown { declined: Some(state::Refusal::Expired), .. } => {
+                Error::ReadFailure(ReadFailure::Declined(state::Refusal::Expired))
             }
             Error::Unknown { missing, .. } | Error::NotSent { missing } => {
                 Error::NoQuorum { missing }
@@ -165,7 +223,7 @@ impl Error {
     }
 }
 
-fn why_unknown(declined: Option<Refusal>, missing: &DisconnectedReplicas) -> String {
+fn why_unknown(declined: Option<state::Refusal>, missing: &DisconnectedReplicas) -> String {
     match declined {
         None => format!("too few replicas answered in time ({missing})"),
         Some(refusal) => format!("the replicas refused the latest attempt ({refusal})"),
@@ -173,7 +231,7 @@ fn why_unknown(declined: Option<Refusal>, missing: &DisconnectedReplicas) -> Str
 }
 
 /// Why a client cannot start.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
     /// The TLS key is invalid, or the operating system provides no random numbers.
@@ -184,6 +242,8 @@ pub enum ConnectError {
         BadEndpoint,
     ),
 }
+
+quorate_core::debug_as_display!(ConnectError);
 
 #[cfg(test)]
 mod tests {
@@ -213,8 +273,8 @@ mod tests {
     #[test]
     fn refusal_has_no_effect_unless_only_its_result_was_dropped() {
         let dropped = Denial::ResultTooLarge { bytes: 2, limit: 1 };
-        assert!(Error::Service(KvRefusal::Denied(dropped)).may_have_taken_effect());
-        assert!(!Error::Service(KvRefusal::Compacted).may_have_taken_effect());
+        assert!(Error::Refused(KvRefusal::Denied(dropped)).may_have_taken_effect());
+        assert!(!Error::Refused(KvRefusal::Compacted).may_have_taken_effect());
     }
 
     #[test]

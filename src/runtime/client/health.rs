@@ -3,11 +3,11 @@
 
 use crate::abuse::Offences;
 use crate::task::Command;
-use crate::{Client, DisconnectedReplicas, Error, ReadSource};
+use crate::{Client, DisconnectedReplicas, Error};
 use quorate_core::types::{ClientId, Seq};
 use quorate_message::ActiveEpoch;
 use quorate_net::PeerConnection;
-use quorate_session::WrongAnswers;
+use quorate_session::{ReadSource, WrongAnswers};
 use quorate_state::clients;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,33 +1,100 @@
 //! Leases that are renewed in the background, and locks.
 
-use super::error::Error;
-use super::{KeyValueClient, ReadMode};
+use crate::error::RETRY_PAUSE;
+use crate::raw::ReadMode;
+use crate::{Action, Client, Compare, Error, KeyValueClient, Written};
+use quorate_core::sync::Mutex;
 use quorate_core::types::{Instant, Span};
 use quorate_kv::{
-    Action, Compare, Content, Item, KvOutcome, KvRefusal, LeaseId, LeaseOperation, Put, Range,
-    Relation, Target,
+    Content, Item, KvOperation, KvOutcome, KvRefusal, LeaseId, LeaseOperation, Put, Range,
 };
 use quorate_session::lease::{
     LeaseTime, Place, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
 };
 use quorate_state::KeyRange;
 use rustix::time::clock_gettime;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 
 /// While waiting for a lock, a client reads the whole queue of waiters if the queue has at most
 /// this many keys. Such a small read is so cheap that it does not count against the client's rate
 /// limit for expensive operations (WK-2).
 const SHORT_QUEUE: u32 = 32;
 
-/// Pause before a retry, after too few replicas have answered.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long closing a client waits for its leases to be revoked. A program that is told to stop
+/// should not hang in an outage, and the leases will expire anyway.
+const PATIENCE_AT_CLOSE: Duration = Duration::from_secs(3);
+
+impl KeyValueClient {
+    /// Creates a lease, and renews it in the background.
+    ///
+    /// The lease expires `ttl` after its last renewal, or up to a few seconds later. The minimum
+    /// `ttl` is 2 seconds. Use 10 seconds or more if the lease should survive the failure of a
+    /// replica.
+    pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
+        Lease::grant(self, ttl).await
+    }
+
+    /// Waits for the lock called `name`, and acquires it. Only one client at a time can hold a lock
+    /// of that name. The lock is held through a new lease with the given `ttl`, and is lost if that
+    /// lease ends. Other clients can read `value` to learn who holds the lock.
+    ///
+    /// ```no_run
+    /// use quorate_client::{Error, KeyValueClient};
+    /// use std::time::Duration;
+    ///
+    /// async fn lead(client: &KeyValueClient) -> Result<(), Error> {
+    ///     let lock = client.lock("leader", "host-1", Duration::from_secs(15)).await?;
+    ///     tokio::select! {
+    ///         () = lock.lost() => println!("another host may lead now"),
+    ///         () = work(lock.token()) => lock.unlock().await?,
+    ///     }
+    ///     Ok(())
+    /// }
+    /// # async fn work(_: u64) {}
+    /// ```
+    pub async fn lock(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Lock, Error> {
+        Lock::acquire(self.grant(ttl).await?, name.as_ref(), value.as_ref()).await
+    }
+}
+
+/// The leases that a client and its clones have asked for, and have not yet revoked.
+#[derive(Default)]
+pub(crate) struct OpenLeases(Mutex<BTreeMap<LeaseId, watch::Sender<LeaseTime>>>);
+
+impl OpenLeases {
+    pub(crate) async fn revoke_all(&self, client: &Client) {
+        let open = Vec::from_iter(self.0.lock().keys().copied());
+        let revoke = |id| revoke(KeyValueClient::new(client.clone()), id);
+        let revocations = JoinSet::from_iter(open.into_iter().map(revoke));
+        let _ = tokio::time::timeout(PATIENCE_AT_CLOSE, revocations.join_all()).await;
+    }
+}
+
+async fn revoke(client: KeyValueClient, id: LeaseId) -> Result<(), Error> {
+    // Another task may still hold the lease. It has to see the loss before anybody else can take
+    // its lock.
+    let leases = &client.client.leases;
+    if let Some(time) = leases.0.lock().get(&id) {
+        time.send_modify(|time| time.on_answer(uptime(), uptime(), Renewal::Ended));
+    }
+    let revoked = client.lease(LeaseOperation::Revoke(id)).await;
+    leases.0.lock().remove(&id);
+    revoked.map(drop)
+}
 
 /// A lease. It is renewed until it is dropped or revoked. See [`KeyValueClient::grant`].
 ///
 /// Keys that are [attached](Lease::put) to the lease are deleted when it ends. Dropping this value
-/// revokes the lease in the background. If that fails, the lease expires on its own.
+/// revokes the lease in the background, and [closing the client](Client::close) waits for that. If
+/// the revocation fails, the lease expires on its own.
 ///
 /// ```no_run
 /// # async fn example(client: quorate_client::KeyValueClient) -> Result<(), quorate_client::Error> {
@@ -41,7 +108,7 @@ pub struct Lease {
     client: KeyValueClient,
     id: LeaseId,
     time: watch::Receiver<LeaseTime>,
-    task: JoinHandle<()>,
+    renewals: JoinSet<()>,
     is_revoked: bool,
 }
 
@@ -67,18 +134,22 @@ impl Lease {
     pub(super) async fn grant(client: &KeyValueClient, ttl: Duration) -> Result<Lease, Error> {
         let id = LeaseId(getrandom::u64().map_err(|_| Error::Closed)?.max(1));
         let sent = uptime();
-        let mut time = LeaseTime::new(sent);
-        let span = Span::from(ttl);
-        let (ttl, ..) = client.lease(LeaseOperation::Grant(id, span)).await?;
-        time.on_answer(uptime(), sent, Renewal::Confirmed(ttl));
-        let (sender, time) = watch::channel(time);
-        let task = tokio::spawn(renew(client.clone(), id, sender));
-        Ok(Lease { client: client.clone(), id, time, task, is_revoked: false })
+        let (published, time) = watch::channel(LeaseTime::new(sent));
+        client.client.leases.0.lock().insert(id, published.clone());
+
+        // The lease may be granted even if we never see the answer, or our caller stops waiting for
+        // it. So the value that revokes the lease on drop has to exist before we ask.
+        let renewals = JoinSet::new();
+        let mut lease = Lease { client: client.clone(), id, time, renewals, is_revoked: false };
+        let (ttl, ..) = client.lease(LeaseOperation::Grant(id, Span::from(ttl))).await?;
+        published.send_modify(|time| time.on_answer(uptime(), sent, Renewal::Confirmed(ttl)));
+        lease.renewals.spawn(renew(client.clone(), id, published));
+        Ok(lease)
     }
 
     /// The ID of the lease.
-    pub fn id(&self) -> LeaseId {
-        self.id
+    pub fn id(&self) -> u64 {
+        self.id.0
     }
 
     /// Whether the lease is certain not to have expired yet. After returning `false`, this may
@@ -105,37 +176,39 @@ impl Lease {
     }
 
     /// Writes a key that is deleted when the lease ends.
-    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
-        self.client.put_with_lease(key.as_ref(), value.as_ref(), self.id).await.map(|_| ())
+    pub async fn put(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Written, Error> {
+        self.client.write(KvOperation::Do(self.attached(key, value).0)).await
     }
 
-    /// Builds a write that attaches a key to the lease, for use in a transaction.
-    pub fn attached(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put {
+    /// Like [`Lease::put`], as an action of a transaction.
+    pub fn attached(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Action {
         let key = key.as_ref().into();
         let value = Some(value.as_ref().into());
         let lease = Some(self.id);
-        Put { key, value, lease, returns_previous: false }
+        Action(quorate_kv::Action::Put(Put { key, value, lease, returns_previous: false }))
     }
 
     /// Ends the lease, and deletes its keys.
     pub async fn revoke(mut self) -> Result<(), Error> {
+        self.renewals.abort_all();
+        let revoked = revoke(self.client.clone(), self.id).await;
         self.is_revoked = true;
-        self.task.abort();
-        self.client.lease(LeaseOperation::Revoke(self.id)).await.map(|_| ())
+        revoked
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.task.abort();
         // We revoke the lease, because other clients would otherwise have to wait for it to expire
         // before they could take its lock.
         if !self.is_revoked
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let client = self.client.clone();
-            let id = self.id;
-            runtime.spawn(async move { client.lease(LeaseOperation::Revoke(id)).await });
+            runtime.spawn(revoke(self.client.clone(), self.id));
         }
     }
 }
@@ -154,7 +227,7 @@ async fn renew(client: KeyValueClient, id: LeaseId, published: watch::Sender<Lea
         tokio::select! {
             Some(Ok((sent, renewal))) = unanswered.join_next() => {
                 time.on_answer(uptime(), sent, renewal);
-                published.send_replace(time);
+                published.send_modify(|time| time.on_answer(uptime(), sent, renewal));
             }
             () = tokio::time::sleep(pause_before(time.next_renewal())), if time.is_held(now) => {}
             else => return,
@@ -166,7 +239,7 @@ async fn renew_once(client: &KeyValueClient, id: LeaseId) -> Renewal {
     match client.lease(LeaseOperation::KeepAlive(id)).await {
         Ok((ttl, ..)) => Renewal::Confirmed(ttl),
         Err(
-            Error::Service(KvRefusal::NoLease { .. } | KvRefusal::OtherLease { .. })
+            Error::Refused(KvRefusal::NoLease { .. } | KvRefusal::OtherLease { .. })
             | Error::Closed,
         ) => Renewal::Ended,
         Err(_) => Renewal::Unknown,
@@ -215,7 +288,7 @@ impl KeyValueClient {
     pub async fn place_in_queue(&self, name: &[u8], entry: &QueueEntry) -> Result<Place, Error> {
         loop {
             match self.read_place(name, entry).await {
-                Err(Error::Service(KvRefusal::Compacted)) => {}
+                Err(Error::Refused(KvRefusal::Compacted)) => {}
                 Err(error) if error.is_outage() => tokio::time::sleep(RETRY_PAUSE).await,
                 place => return place,
             }
@@ -249,7 +322,7 @@ impl KeyValueClient {
         match self.watch_after(KeyRange::single(key), revision).next().await {
             // If the history was compacted, we can't tell whether the key has changed. We return
             // anyway, so that the caller reads the queue again.
-            Ok(_) | Err(Error::Service(KvRefusal::Compacted)) => Ok(()),
+            Ok(_) | Err(Error::Refused(KvRefusal::Compacted)) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -272,7 +345,7 @@ impl KeyValueClient {
             match self.place_in_queue(name, &entry).await? {
                 Place::First { created, .. } => return Ok((entry.key, created)),
                 Place::Behind { key, revision, .. } => self.await_change(&key, revision).await?,
-                Place::Nowhere => return Err(Error::Service(KvRefusal::NoLease { lease })),
+                Place::Nowhere => return Err(Error::Refused(KvRefusal::NoLease { lease })),
             }
         }
     }
@@ -301,7 +374,7 @@ impl Lock {
         // The process may have been paused since the queue was read, and the lease may have expired
         // meanwhile, so we check it again.
         let Some((key, token)) = acquired.filter(|_| lease.is_held()) else {
-            return Err(Error::Service(KvRefusal::NoLease { lease: lease.id }));
+            return Err(Error::Refused(KvRefusal::NoLease { lease: lease.id }));
         };
         Ok(Lock { lease, key, token })
     }
@@ -312,6 +385,19 @@ impl Lock {
     /// token that is lower than the highest it has seen.
     pub fn token(&self) -> u64 {
         self.token
+    }
+
+    /// A condition with which a transaction takes effect only while this client holds the lock.
+    ///
+    /// ```no_run
+    /// # use quorate_client::{Action, Error, KeyValueClient, Lock};
+    /// # async fn example(client: KeyValueClient, lock: Lock) -> Result<(), Error> {
+    /// let written = client.txn().when(lock.is_owner()).then(Action::put("plan", "A")).commit().await?;
+    /// assert!(written.has_matched, "the lock was lost");
+    /// # Ok(()) }
+    /// ```
+    pub fn is_owner(&self) -> Compare {
+        Compare::created(&self.key, self.token)
     }
 
     /// Waits until this client can no longer be sure that it holds the lock. That happens if the
@@ -335,7 +421,7 @@ impl Lock {
         let client = &self.lease.client;
         let mut changes = client.watch(KeyRange::single(&self.key)).await?;
         let is_own = |item: Item| item.created == self.token;
-        while client.get(&self.key).await?.found.is_some_and(is_own) {
+        while client.raw_get(&self.key, None).await?.is_some_and(is_own) {
             changes.next().await?;
         }
         Ok(())
@@ -357,11 +443,8 @@ impl Lock {
     /// Releases the lock.
     pub async fn unlock(self) -> Result<(), Error> {
         // A plain write may have detached the key, which would then outlive the lease.
-        let keys = KeyRange::single(&self.key);
-        let is_own =
-            Compare { keys, target: Target::Created(self.token), relation: Relation::Equal };
         let client = self.lease.client.clone();
-        let deletion = client.txn().when(is_own).then(Action::delete(&self.key)).commit();
+        let deletion = client.txn().when(self.is_owner()).then(Action::delete(&self.key)).commit();
         let (revoked, deleted) = tokio::join!(self.lease.revoke(), deletion);
         revoked.and(deleted.map(|_| ()))
     }

@@ -10,7 +10,8 @@
 #![doc = include_str!("examples/greeting.rs")]
 //! ```
 //!
-//! `examples/job_queue.rs` is a complete application.
+//! The guide `docs/guides/rust.md` walks through the client, and `examples/job_queue.rs` is a complete
+//! application.
 //!
 //! | to | use |
 //! | --- | --- |
@@ -27,8 +28,8 @@
 //! | learn which replicas have lied | [`Client::wrong_answers`] |
 //! | call another service than the key-value store | [`TypedClient`] |
 //!
-//! Keys and values are bytes: pass a `&str`, a `String`, a `&[u8]` or a `Vec<u8>`. Optional keys
-//! and values have the type `Option<&[u8]>`, so you can pass `None` without a type annotation.
+//! Keys and values are bytes: pass a `&str`, a `String`, a `&[u8]` or a `Vec<u8>`. They come back as
+//! [`Bytes`]. Every error prints its problem, its cause and its fix, also if `main` returns it.
 //!
 //! Any number of requests may be in progress on a client. Dropping a request's future only stops
 //! waiting for the result. It does not cancel the request, so the operation may still be executed.
@@ -45,11 +46,12 @@
 //!
 //! # Stability
 //!
-//! Every type that is documented here follows semantic versioning, even if another of Quorate's
-//! crates defines it. Hidden fields, variants and methods do not. Most enums and results are
-//! `non_exhaustive`, so that the store can get new operations. A struct or variant that has hidden
-//! fields may also get more, so match it with `..`. All others keep their fields for good: [`Put`]
-//! and [`Item`], for example, are part of a frozen wire format.
+//! Everything that is documented here follows semantic versioning, and hidden items do not. Results
+//! and errors are `non_exhaustive`, so that any release can add a field or a variant.
+//!
+//! The crate works with any compatible release of Tokio and of its other dependencies, except for the
+//! libraries that decide what is valid. It requires exact versions of those: `bincode`,
+//! `bincode_derive`, `curve25519-dalek` and `ed25519-zebra`. None of them appears in its API.
 //!
 //! # Unknown outcomes
 //!
@@ -58,7 +60,7 @@
 //! The client will not report the outcome later.
 //!
 //! To find out what happened, wait for all earlier requests on the same client to return, and then
-//! send an *ordered* read ([`ReadMode::Ordered`], [`TypedClient::query_ordered`]). If the operation
+//! send an *ordered* read ([`KeyValueClient::get_ordered`], [`TypedClient::query_ordered`]). If the operation
 //! was not executed before that read, it never will be.
 //!
 //! This works because an ordered read tells the cluster that the client has finished with all
@@ -92,47 +94,39 @@ mod ledger;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod pacing;
+mod raw;
 mod request_watch;
+mod results;
 #[cfg(feature = "testing")]
 mod scripted;
 mod subscriptions;
 mod survey;
 mod task;
+mod txn;
 mod typed;
 pub mod verify;
 mod watch;
 mod writers;
 
 pub use builder::ClientBuilder;
+#[doc(no_inline)]
+pub use bytes::Bytes;
 pub use client::Client;
-pub use consent::{Replaced, Requested};
+pub use consent::{ChangeRequest, Edit, RequestStatus};
 pub use election::{Election, Leaders};
-pub use error::{ConnectError, DisconnectedReplicas, Error};
+pub use error::{ConnectError, DisconnectedReplicas, Error, Refusal};
+pub use history::{Cause, Change, History};
 pub use items::Items;
-pub use key_value::{
-    CasResult, KeyValueClient, ListResult, ReadMode, ReadResult, Receipted, Txn, TxnResult, Written,
-};
+pub use key_value::KeyValueClient;
 pub use lease::{Lease, Lock};
 #[cfg(feature = "ledger")]
-pub use ledger::{Ledger, LedgerError, LedgerEvent};
+pub use ledger::{Ledger, LedgerError, LedgerEvent, LedgerOperation};
 pub use quorate_config::ConfigError;
-pub use quorate_core::name::Name;
-pub use quorate_core::types::{ClientId, Digest, Seq, Span, Timestamp};
-pub use quorate_core::wire::{Blob, List};
-#[cfg(feature = "ledger")]
-pub use quorate_kv::events_of;
-pub use quorate_kv::{
-    Action, ChangeAuthor, ChangeCause, ChangeRequest, Compare, Consent, Content, Delete, Edit,
-    Event, Field, Filter, HistoryLine, HistoryPage, HistoryQuery, Item, KvOutcome, KvRefusal,
-    LeaseId, PolicyError, Put, Range, RecordedChange, RecordedValue, Relation, RequestStatus, Sort,
-    Target,
-};
-#[cfg(feature = "ledger")]
-pub use quorate_ledger::ExecutedOperation;
-pub use quorate_receipt::{Receipt, ReceiptFormatError};
-pub use quorate_session::{ReadFailure, ReadSource, ReceiptFailure, SubmitError};
-pub use quorate_state::{Denial, KeyRange, KeyWrite, Owner, Policy, Protection, StepCause};
-pub use request_watch::RequestWatch;
+pub use quorate_session::ReceiptFailure;
+pub use quorate_state::KeyRange;
+pub use request_watch::{ChangeRequests, RequestWatch};
+pub use results::{Event, Found, Item, Receipted, Written};
+pub use txn::{Action, Compare, Txn};
 pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
 
@@ -150,12 +144,12 @@ pub mod internal {
     pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
     #[cfg(feature = "metrics")]
     pub use crate::metrics::ReplicaMetrics;
+    pub use crate::raw::{
+        Executed, RangePage, RangeRead, RawReceipted, ReadMode, Replaced, Requested,
+    };
     #[cfg(feature = "testing")]
     pub use crate::scripted::{Answer, Asked, Script};
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader};
     pub use crate::survey::{is_refused, party_bytes};
     pub use crate::writers::Writers;
-    pub use quorate_message::ActiveEpoch;
-    pub use quorate_session::Done;
-    pub use quorate_state::Refusal;
 }

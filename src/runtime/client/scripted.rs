@@ -52,6 +52,8 @@ impl Script {
             service: None,
             epoch: Arc::new(Mutex::new(epoch)),
             wrong_answers: Arc::default(),
+            writers: Arc::default(),
+            leases: Arc::default(),
             offences: watch::channel(Default::default()).1,
             peers: Weak::new(),
             endpoint: None,

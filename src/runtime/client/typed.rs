@@ -1,6 +1,6 @@
 //! The client of a service of your own.
 
-use crate::{Client, Error};
+use crate::{Client, Error, Receipted};
 use quorate_service::internal::{decode_result, encode_operation, encode_query};
 use quorate_service::{Denial, Service, ServiceError};
 use serde::de::DeserializeOwned;
@@ -27,7 +27,7 @@ pub struct TypedClient<S> {
 }
 
 /// Why a [`TypedClient`] has no result from the service.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
     /// The request was denied or malformed, or exceeded a limit of the service's data. It had no
@@ -52,6 +52,8 @@ pub enum CallError {
     Client(#[from] Error),
 }
 
+quorate_core::debug_as_display!(CallError);
+
 impl CallError {
     /// Like [`Error::may_have_taken_effect`].
     pub fn may_have_taken_effect(&self) -> bool {
@@ -69,8 +71,13 @@ impl<S: Service> TypedClient<S> {
         TypedClient { client, service: PhantomData }
     }
 
+    /// Closes the client and all its clones. Requests in progress fail with [`Error::Closed`].
+    pub async fn close(self) {
+        self.client.close().await;
+    }
+
     /// How many wrong answers each replica has given. See [`Client::wrong_answers`] for its limits.
-    pub async fn wrong_answers(&self) -> BTreeMap<u16, u64> {
+    pub async fn wrong_answers(&self) -> BTreeMap<String, u64> {
         self.client.wrong_answers().await
     }
 
@@ -80,6 +87,17 @@ impl<S: Service> TypedClient<S> {
         operation: &S::Operation,
     ) -> Result<Result<S::Output, S::Error>, CallError> {
         decode(&self.client.submit_one(encode_operation::<S>(operation)?).await?.result)
+    }
+
+    /// Like [`TypedClient::execute`], with a receipt that proves the operation and its result to
+    /// others. They check it with [`verify_call`](crate::verify::ReceiptVerifier::verify_call).
+    pub async fn execute_with_receipt(
+        &self,
+        operation: &S::Operation,
+    ) -> Result<Receipted<S::Output, S::Error>, CallError> {
+        let operation = encode_operation::<S>(operation)?;
+        let (done, receipt) = self.client.submit_with_receipt(operation).await?;
+        Ok(Receipted::new(decode(&done.result)?, receipt))
     }
 
     /// Queries the latest data, and returns the response on which a quorum of replicas agrees. The

@@ -1,9 +1,8 @@
 //! Watches. Each replica streams the changes of the watched keys, and the client accepts a change
 //! once `f + 1` streams agree on it (RD-8).
 
-use super::KeyValueClient;
-use super::error::Error;
-use super::subscriptions::Subscription;
+use crate::subscriptions::Subscription;
+use crate::{Error, KeyValueClient};
 use futures_core::Stream;
 use quorate_kv::{Event, KvOperation, KvOutcome, KvRefusal, WatchQuery as PageQuery};
 use quorate_session::WatchProgress;
@@ -20,6 +19,52 @@ use std::time::Duration;
 /// instead. The watch then pauses for this long before it asks for a stream again.
 const PAUSE_AFTER_REFUSALS: Duration = Duration::from_millis(200);
 
+impl KeyValueClient {
+    /// Starts a watch that returns each change to these keys from now on.
+    pub async fn watch(&self, keys: KeyRange) -> Result<Watch, Error> {
+        Ok(self.watch_after(keys, self.revision().await?))
+    }
+
+    /// Starts a watch that returns each change to these keys after the revision `after`, including
+    /// changes that have already happened.
+    ///
+    /// ```no_run
+    /// use quorate_client::{Error, KeyRange, KeyValueClient};
+    ///
+    /// /// Prints all settings, and then each change of them.
+    /// async fn follow(client: &KeyValueClient) -> Result<(), Error> {
+    ///     let keys = KeyRange::prefix("settings/");
+    ///     let mut settings = client.items(keys.clone()).await?;
+    ///     while let Some(item) = settings.next().await? {
+    ///         println!("{item:?}");
+    ///     }
+    ///     let mut changes = client.watch_after(keys, settings.revision());
+    ///     loop {
+    ///         println!("{:?}", changes.next().await?);
+    ///     }
+    /// }
+    /// ```
+    pub fn watch_after(&self, keys: KeyRange, after: u64) -> Watch {
+        Watch { learns_names: true, ..self.raw_watch(keys, after).with_previous_of(Vec::new()) }
+    }
+
+    /// Starts a watch for [`Watch::next_revisions`], whose events have the previous values.
+    #[doc(hidden)]
+    pub fn raw_watch(&self, keys: KeyRange, after: u64) -> Watch {
+        let previous = vec![KeyRange::all()].into();
+        Watch {
+            client: self.clone(),
+            topic: Topic { keys, previous, reports_revisions: false },
+            position: Position::after(after),
+            events: VecDeque::new(),
+            subscription: None,
+            open: None,
+            learns_names: false,
+            has_failed: false,
+        }
+    }
+}
+
 /// The next events, and the position after them.
 struct Fetched {
     events: Vec<Event>,
@@ -34,8 +79,8 @@ type OpenRequest = Pin<Box<dyn Future<Output = Result<Fetched, Error>> + Send>>;
 /// The changes of a range of keys, in order and without gaps. See [`KeyValueClient::watch`].
 ///
 /// During an outage of the cluster, the watch keeps waiting. It ends after its first error.
-/// [`KvRefusal::Compacted`] means that changes which the watch had not received yet were deleted
-/// from the history. In that case, read the keys again and start a new watch.
+/// [`Refusal::Compacted`](crate::Refusal::Compacted) means that changes which the watch had not
+/// received yet were deleted from the history. In that case, read the keys again and start a new watch.
 ///
 /// A watch is also a [`Stream`], for use with crates such as `futures`.
 ///
@@ -59,6 +104,8 @@ pub struct Watch {
     /// The request in progress for the next events. We store it here so that no events are lost if
     /// the caller drops the future that waits for them.
     open: Option<OpenRequest>,
+    /// Whether the names of the writers are looked up before their events are queued.
+    learns_names: bool,
     /// Whether the stream has returned an error.
     has_failed: bool,
 }
@@ -66,19 +113,6 @@ pub struct Watch {
 quorate_core::debug_as_name!(Watch);
 
 impl Watch {
-    pub(super) fn new(client: KeyValueClient, keys: KeyRange, after: u64) -> Watch {
-        let previous = vec![KeyRange::all()].into();
-        Watch {
-            client,
-            topic: Topic { keys, previous, reports_revisions: false },
-            position: Position::after(after),
-            events: VecDeque::new(),
-            subscription: None,
-            open: None,
-            has_failed: false,
-        }
-    }
-
     /// Makes the watch advance to each new revision immediately, even if only unwatched keys have
     /// changed. A watch fails if the history is compacted beyond its position, so keeping up lets
     /// it survive a compaction at the latest revision. In return, it costs as many messages as a
@@ -88,7 +122,7 @@ impl Watch {
         Watch { topic, subscription: None, open: None, ..self }
     }
 
-    /// Leaves out [`Event::previous`], except for keys in these ranges.
+    /// Leaves out the previous values, except for keys in these ranges.
     #[doc(hidden)]
     pub fn with_previous_of(self, ranges: Vec<KeyRange>) -> Watch {
         let topic = Topic { previous: ranges.into(), ..self.topic };
@@ -96,14 +130,14 @@ impl Watch {
     }
 
     /// Waits for the next change. If this future is dropped, no change is lost.
-    pub async fn next(&mut self) -> Result<Event, Error> {
+    pub async fn next(&mut self) -> Result<crate::Event, Error> {
         poll_fn(|context| self.poll_event(context)).await
     }
 
-    fn poll_event(&mut self, context: &mut Context) -> Poll<Result<Event, Error>> {
+    fn poll_event(&mut self, context: &mut Context) -> Poll<Result<crate::Event, Error>> {
         loop {
             if let Some(event) = self.events.pop_front() {
-                return Poll::Ready(Ok(event));
+                return Poll::Ready(Ok(crate::Event::new(event, &self.client.known_writers())));
             }
             ready!(self.poll_fetch(context))?;
         }
@@ -150,13 +184,22 @@ impl Watch {
         if self.open.is_none() && self.subscription.is_none() {
             // We validate the range before subscribing. If a key made the message exceed the size
             // limit, the replicas would close the client's connections.
-            KvOperation::CheckRead(self.topic.keys.clone()).check().map_err(Error::Service)?;
+            KvOperation::CheckRead(self.topic.keys.clone()).check().map_err(Error::Refused)?;
         }
         let open = self.open.get_or_insert_with(|| {
             let subscribe =
                 || Arc::new(Subscription { topic: self.topic.clone(), from: self.position });
             let subscription = self.subscription.take().unwrap_or_else(subscribe);
-            Box::pin(fetch(self.client.clone(), subscription, self.position))
+            let client = self.client.clone();
+            let from = self.position;
+            let learns_names = self.learns_names;
+            Box::pin(async move {
+                let fetched = fetch(&client, subscription, from).await?;
+                if learns_names {
+                    client.writers_of(&fetched.events).await?;
+                }
+                Ok(fetched)
+            })
         });
         let fetched = ready!(open.as_mut().poll(context));
         self.open = None;
@@ -169,7 +212,7 @@ impl Watch {
 }
 
 impl Stream for Watch {
-    type Item = Result<Event, Error>;
+    type Item = Result<crate::Event, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context) -> Poll<Option<Self::Item>> {
         if self.has_failed {
@@ -182,7 +225,7 @@ impl Stream for Watch {
 }
 
 async fn fetch(
-    client: KeyValueClient,
+    client: &KeyValueClient,
     subscription: Arc<Subscription>,
     from: Position,
 ) -> Result<Fetched, Error> {
@@ -198,7 +241,7 @@ async fn fetch(
         WatchProgress::Refused => {
             let topic = subscription.topic.clone();
             drop(subscription);
-            let (events, position) = order_page(&client, &topic, from).await?;
+            let (events, position) = order_page(client, &topic, from).await?;
             tokio::time::sleep(PAUSE_AFTER_REFUSALS).await;
             Ok(Fetched { events, position, subscription: None })
         }
@@ -218,7 +261,7 @@ async fn order_page(
     let (mut events, through) = match client.execute(KvOperation::Watch(query)).await {
         Ok((_, KvOutcome::Events { events, through })) => (events.0, through),
         Ok(_) => return Err(Error::Unreadable),
-        Err(Error::Service(KvRefusal::Denied(Denial::RateLimited { retry_after }))) => {
+        Err(Error::Refused(KvRefusal::Denied(Denial::RateLimited { retry_after }))) => {
             tokio::time::sleep(Duration::from_micros(retry_after.0)).await;
             return Ok((Vec::new(), from));
         }

@@ -1,9 +1,50 @@
 //! The names of the clients that wrote keys.
 
-use crate::{Error, KeyValueClient};
+use crate::error::RETRY_PAUSE;
+use crate::{Error, Item, KeyValueClient};
 use quorate_core::name::Name;
 use quorate_core::types::ClientId;
+use quorate_state::ClientRecord;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+#[doc(hidden)]
+impl KeyValueClient {
+    /// The names of at least these clients. It asks the cluster only if one of them is new to this
+    /// client and its clones.
+    pub async fn writers(&self, wanted: &[ClientId]) -> Result<Arc<Writers>, Error> {
+        // A query returns a page of clients, beginning at the given ID. We visit the writers in
+        // ascending order, so that one page often covers the next few writers too.
+        for &writer in BTreeSet::from_iter(wanted) {
+            if !self.known_writers().knows(writer) {
+                let clients = self.client.clients_from(writer).await?;
+                Arc::make_mut(&mut self.client.writers.lock()).extend(clients);
+            }
+        }
+        Ok(self.known_writers())
+    }
+
+    /// The names of the clients that made these changes. Like a watch, this waits during an outage.
+    pub async fn writers_of(&self, events: &[quorate_kv::Event]) -> Result<Arc<Writers>, Error> {
+        let ids = Vec::from_iter(events.iter().filter_map(|event| event.writer));
+        loop {
+            match self.writers(&ids).await {
+                Err(error) if error.is_outage() => tokio::time::sleep(RETRY_PAUSE).await,
+                learned => return learned,
+            }
+        }
+    }
+
+    /// The names that were looked up so far.
+    pub fn known_writers(&self) -> Arc<Writers> {
+        Arc::clone(&self.client.writers.lock())
+    }
+
+    pub async fn name_items(&self, items: Vec<quorate_kv::Item>) -> Result<Vec<Item>, Error> {
+        let writers = self.writers(&Vec::from_iter(items.iter().map(|item| item.writer))).await?;
+        Ok(items.into_iter().map(|item| Item::new(item, &writers)).collect())
+    }
+}
 
 /// A cache of the names and parties of clients. Entries never go stale, because a client keeps its
 /// name and party even after it is revoked.
@@ -17,30 +58,14 @@ struct Writer {
 }
 
 impl Writers {
-    /// Asks the cluster for the names of those `writers` that are not cached yet.
-    pub async fn learn(
-        &mut self,
-        client: &KeyValueClient,
-        writers: impl IntoIterator<Item = ClientId>,
-    ) -> Result<(), Error> {
-        // A query returns a page of clients, beginning at the given ID. We visit the writers in
-        // ascending order, so that one page often covers the next few writers too.
-        for writer in BTreeSet::from_iter(writers) {
-            if self.knows(writer) {
-                continue;
-            }
-            let clients = client.client().clients_from(writer).await?.into_iter();
-            let writers = clients.map(|(id, record)| {
-                let name = record.name.escape_ascii().to_string();
-                (id, Writer { name, party: record.owner.party().cloned() })
-            });
-            self.0.extend(writers);
+    pub(crate) fn extend(&mut self, clients: impl IntoIterator<Item = (ClientId, ClientRecord)>) {
+        for (id, record) in clients {
+            let name = record.name.escape_ascii().to_string();
+            self.0.insert(id, Writer { name, party: record.owner.party().cloned() });
         }
-        Ok(())
     }
 
-    /// Whether the name of this client was learned.
-    pub fn knows(&self, writer: ClientId) -> bool {
+    pub(crate) fn knows(&self, writer: ClientId) -> bool {
         self.0.contains_key(&writer)
     }
 

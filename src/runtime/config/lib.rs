@@ -50,7 +50,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// Why a configuration cannot be loaded.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -151,6 +151,8 @@ pub enum ConfigError {
         KeyError,
     ),
 }
+
+quorate_core::debug_as_display!(ConfigError);
 
 /// Maximum size of a configuration file, in bytes. 100,000 clients need less.
 const MAX_BYTES: u64 = 64 << 20;

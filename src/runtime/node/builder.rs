@@ -62,12 +62,13 @@ impl NodeBuilder {
             .await
             .map_err(|error| NodeError::Listen { address, error })?;
         let caller = CallerResources { runtime: tokio::runtime::Handle::current(), admin };
+        let service = Arc::clone(&self.service);
         let (started, node) = oneshot::channel();
         std::thread::Builder::new()
             .name(format!("replica {}", self.config.id))
             .spawn(move || start::run(self, caller, started))
             .map_err(start::thread_error)?;
-        node.await.unwrap_or(Err(NodeError::Bug))
+        node.await.unwrap_or_else(|_| Err(NodeError::of_panic(&*service)))
     }
 }
 

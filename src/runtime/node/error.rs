@@ -5,11 +5,12 @@ use quorate_driver::StopError;
 use quorate_message::version;
 use quorate_net as net;
 use quorate_replica::StartError;
+use quorate_state::RawService;
 use quorate_storage::StorageError;
 use std::net::SocketAddr;
 
 /// Why a node cannot start or has stopped.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
     /// The storage failed, or is damaged.
@@ -134,9 +135,39 @@ pub enum NodeError {
          directory, and start this one with --recover: it votes again in the next epoch"
     )]
     RolledBack,
+    /// The data directory belongs to another service.
+    #[error(
+        "this binary runs the service {own}, but {path} says that the data belongs to {found}: start \
+         the binary of that service. Only if you have renamed the service, or that file is damaged, \
+         delete it"
+    )]
+    OtherService {
+        /// The file that names the service.
+        path: std::path::PathBuf,
+        /// The name in that file.
+        found: String,
+        /// The name of this binary's service.
+        own: &'static str,
+    },
+    /// The code of your service has panicked. The text names the client and the request.
+    #[error(
+        "{0}. This is a bug in the service, and not in Quorate: correct it, and start the replicas \
+         with the new binary; see \"If your service panics\" in docs/examples/service.md"
+    )]
+    ServicePanicked(String),
     /// A bug in the program.
     #[error("internal error: please report it with the log above")]
     Bug,
+}
+
+quorate_core::debug_as_display!(NodeError);
+
+impl NodeError {
+    /// A thread of the node has ended without an error of its own, so it has panicked.
+    pub(crate) fn of_panic(service: &dyn RawService) -> NodeError {
+        let report = service.panic_report();
+        report.map_or(NodeError::Bug, |report| NodeError::ServicePanicked(report.to_owned()))
+    }
 }
 
 impl From<StopError> for NodeError {

@@ -19,6 +19,7 @@ use quorate_message::node_status::{DiskProblem, RunState};
 use quorate_net::strangers::thread_cpu_time;
 use quorate_net::{Alarm, Endpoint, PeerConnections};
 use quorate_replica::{Effects, Input, Notice, Now, Outgoing, Record, Replica};
+use quorate_state::RawService;
 use quorate_storage::{Storage, StorageError};
 use std::mem::{replace, take};
 use std::sync::Arc;
@@ -32,6 +33,7 @@ const PUBLISH_INTERVAL: Span = Span::milliseconds(200);
 pub(super) struct NodeHost {
     pub(super) server: Arc<Server>,
     pub(super) storage: Storage,
+    pub(super) service: Arc<dyn RawService>,
     pub(super) interceptor: Arc<dyn Interceptor>,
     pub(super) inspector: Option<Arc<dyn Inspector>>,
     pub(super) peers: Arc<PeerConnections>,
@@ -73,13 +75,10 @@ impl Host for NodeHost {
     }
 
     fn on_input(&mut self, replica: &Replica, now: Now, input: &mut Input) {
-        match input {
-            Input::Peer { message, .. } => self.interceptor.on_receive(message),
-            Input::Saved(..) => {
-                self.checkpoint_write_error = None;
-                self.metrics.checkpoints_written.inc();
-            }
-            _ => {}
+        self.interceptor.on_input(replica, now.instant, input);
+        if let Input::Saved(..) = input {
+            self.checkpoint_write_error = None;
+            self.metrics.checkpoints_written.inc();
         }
         self.monitor.on_input(now.instant, input);
         self.recorder.on_input(replica.epoch().number(), input);
@@ -207,10 +206,13 @@ impl NodeHost {
     }
 
     fn send_delayed(&self) {
-        self.interceptor.on_tick(self.clock.now().instant, &mut |message| {
+        let due = self.interceptor.on_tick(self.clock.now().instant, &mut |message| {
             self.recorder.on_send(self.epoch, &message);
             self.server.outboxes().send(message);
         });
+        for input in due {
+            self.server.put_input(input);
+        }
     }
 
     async fn wait_for_room(
@@ -298,6 +300,7 @@ impl NodeHost {
     fn publish_now(&mut self, replica: &Replica, run_state: RunState) {
         let now = self.clock.now();
         let sources = StatusSources {
+            service: &*self.service,
             storage: &self.storage,
             endpoint: &self.endpoint,
             peers: &self.peers,

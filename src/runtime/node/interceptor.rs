@@ -2,9 +2,9 @@
 
 use quorate_core::crypto::Signer;
 use quorate_core::types::Instant;
+use quorate_message::ActiveEpoch;
 use quorate_message::node_status::NodeStatus;
-use quorate_message::{ActiveEpoch, VerifiedPeerMessage};
-use quorate_replica::{Outgoing, Replica};
+use quorate_replica::{Input, Outgoing, Replica};
 use std::sync::Arc;
 
 /// Sees all messages of a node, and may change them. By default, it changes none.
@@ -14,11 +14,14 @@ pub trait Interceptor: Send + Sync {
         send(message);
     }
 
-    /// Receives each message of a peer before the replica.
-    fn on_receive(&self, _message: &mut VerifiedPeerMessage) {}
+    /// Sees each input before the replica, and may replace it.
+    fn on_input(&self, _replica: &Replica, _now: Instant, _input: &mut Input) {}
 
-    /// Sends delayed messages that are due. The event loop calls this in every step.
-    fn on_tick(&self, _now: Instant, _send: &mut dyn FnMut(Outgoing)) {}
+    /// Sends the delayed messages that are due, and returns the delayed inputs that are. The event
+    /// loop calls this in every step.
+    fn on_tick(&self, _now: Instant, _send: &mut dyn FnMut(Outgoing)) -> Vec<Input> {
+        Vec::new()
+    }
 
     /// Learns the epoch and the signer of votes: at the start, and when another epoch begins. There
     /// is no signer while the replica waits for an epoch that lists its key.

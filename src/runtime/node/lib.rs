@@ -81,6 +81,7 @@ mod report;
 mod running;
 #[doc(hidden)]
 mod salvage;
+mod service_file;
 mod shared_keys;
 mod start;
 

@@ -21,7 +21,7 @@ use quorate_message::{EpochProof, Evidence, SavedEvidence};
 use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
 use quorate_net::{ConnectionState, Directory, Endpoint, PeerConnection, PeerConnections};
 use quorate_replica::{Now, Participation, Replica, Split};
-use quorate_state::Owner;
+use quorate_state::{Owner, RawService};
 use quorate_storage::{DiskHealth, Storage, StorageError};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,6 +74,7 @@ pub(super) fn owner_of(replica: &Replica) -> Owner {
 
 /// The parts of a node, besides its replica, from which its status is built.
 pub(super) struct StatusSources<'a> {
+    pub(super) service: &'a dyn RawService,
     pub(super) storage: &'a Storage,
     pub(super) endpoint: &'a Endpoint,
     pub(super) peers: &'a PeerConnections,
@@ -97,6 +98,8 @@ impl StatusSources<'_> {
         NodeStatus {
             id,
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            service_name: Some(self.service.name().to_owned()),
+            service_version: self.service.version().map(str::to_owned),
             cluster: replica.epoch().cluster().0.to_string(),
             uptime_ms: now.0 / 1_000,
             clock_ms: clocks.wall.0 / 1_000,

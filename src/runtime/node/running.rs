@@ -7,6 +7,7 @@ use quorate_core::sync::Mutex;
 use quorate_driver::Server;
 use quorate_message::node_status::{EvidenceRecord, NodeStatus};
 use quorate_replica::Input;
+use quorate_state::RawService;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub struct Node {
     pub(crate) admin: SocketAddr,
     pub(crate) published: Arc<Published>,
     pub(crate) server: Arc<Server>,
+    pub(crate) service: Arc<dyn RawService>,
     /// Receives the result of the event loop. None after it was received.
     pub(crate) ended: Option<oneshot::Receiver<Result<(), NodeError>>>,
     pub(crate) tasks: JoinSet<()>,
@@ -73,7 +75,7 @@ impl Node {
             // without it.
             Some(_) = self.tasks.join_next() => match ended.try_recv() {
                 Ok(Err(error)) => error,
-                Ok(Ok(())) | Err(_) => return NodeError::Bug,
+                Ok(Ok(())) | Err(_) => return NodeError::of_panic(&*self.service),
             },
         };
         self.ended = None;
@@ -94,10 +96,16 @@ impl Node {
     /// Stops the node in order. It handles the messages that have arrived, writes its log and
     /// passes the answers to the connections. Then its addresses are free.
     pub async fn stop(mut self) -> Result<(), NodeError> {
+        // A query runs on a thread of its own, so the event loop does not notice its panic.
+        let has_lost_task = self.tasks.try_join_next().is_some();
         self.server.close();
         let result = match self.ended.take() {
             Some(ended) => ended.await.unwrap_or(Err(NodeError::Bug)),
             None => Ok(()),
+        };
+        let result = match self.service.panic_report() {
+            Some(_) if has_lost_task => Err(NodeError::of_panic(&*self.service)),
+            _ => result,
         };
         self.tasks.shutdown().await;
         self.closed.as_mut().await;

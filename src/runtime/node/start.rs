@@ -13,6 +13,7 @@ use super::monitor::Monitor;
 use super::platform::{SpareThread, System, start_worker};
 use super::recorder::Recorder;
 use super::report::StatusSources;
+use super::service_file::ServiceFile;
 use super::{Node, NodeBuilder, NodeError, Published, admin, lost_proofs};
 use quorate_config::{FileFollower, base_file};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey, VotingSecret, ed25519_signer};
@@ -105,10 +106,11 @@ pub(super) fn run(
     match assembled {
         Err(error) => drop(started.send(Err(error))),
         Ok(AssembledNode { handle, host, replica, first_effects, result }) => {
+            let service = Arc::clone(&host.service);
             let running = runtime.spawn(host.run(replica, first_effects));
             drop(started.send(Ok(handle)));
             let ended = runtime.block_on(running);
-            drop(result.send(ended.unwrap_or(Err(NodeError::Bug))));
+            drop(result.send(ended.unwrap_or_else(|_| Err(NodeError::of_panic(&*service)))));
         }
     }
 }
@@ -183,6 +185,8 @@ async fn assemble(
         ..Default::default()
     };
 
+    let service = options.service;
+    let service_file = ServiceFile::check(&config.data, service.name())?;
     let data = config.data.clone();
     let directory = DataDirectory { id, cluster, data, options: storage_options };
     let (storage, mut found) = open_storage(directory, server.on_saved())?;
@@ -224,10 +228,11 @@ async fn assemble(
         create_signer: ed25519_signer,
         first_secret,
         random: Box::new(random_bytes),
-        service: options.service,
+        service: Arc::clone(&service),
         nonce: Nonce(nonce),
     };
     let (replica, first_effects) = Replica::start(clock.now(), origin, disk)?;
+    service_file.create();
     server.follow_epoch(replica.epoch());
     options.interceptor.on_epoch(replica.epoch(), replica.vote_signer());
 
@@ -238,6 +243,7 @@ async fn assemble(
     let peers = Arc::new(PeerConnections::default());
     let shared_keys = Default::default();
     let sources = StatusSources {
+        service: &*service,
         storage: &storage,
         endpoint: &endpoint,
         peers: &peers,
@@ -257,6 +263,7 @@ async fn assemble(
     let mut host = NodeHost {
         server: Arc::clone(&server),
         storage,
+        service: Arc::clone(&service),
         interceptor: options.interceptor,
         inspector: options.inspector.clone(),
         peers,
@@ -315,7 +322,7 @@ async fn assemble(
     tracing::info!(replica = id.0, name, %address, %admin, "started");
     let (result, ended) = oneshot::channel();
     let ended = Some(ended);
-    let handle = Node { address, admin, published, server, ended, tasks, closed };
+    let handle = Node { address, admin, published, server, service, ended, tasks, closed };
     Ok(AssembledNode { handle, host, replica, first_effects, result })
 }
 

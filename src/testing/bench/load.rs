@@ -10,7 +10,7 @@ use crate::fill;
 use crate::tally::Tally;
 use crate::target::Target;
 use crate::work::{Requests, Work, send};
-use quorate_client::{Error, KeyValueClient, ReadMode};
+use quorate_client::{Error, KeyValueClient};
 use quorate_core::sync::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -82,7 +82,7 @@ impl RunState {
 
 /// Fails unless a quorum answers a read.
 async fn require_quorum(client: &KeyValueClient) -> Result<(), BenchError> {
-    let read = client.get_as(b"bench", ReadMode::Quorum);
+    let read = client.raw_get(b"bench", None);
     match tokio::time::timeout(FIRST_ANSWER_TIMEOUT, read).await {
         Ok(answer) => answer.map(|_| ()).map_err(BenchError::from),
         Err(_) => Err(BenchError::NoQuorum(FIRST_ANSWER_TIMEOUT.into())),

@@ -72,7 +72,7 @@ pub(crate) fn micros(time: Duration) -> u64 {
 #[deny(clippy::wildcard_enum_match_arm)]
 fn kind(error: &Error) -> &'static str {
     match error {
-        Error::Service(_) => "refused",
+        Error::Refused(_) => "refused",
         Error::Unknown { .. } => "unknown_outcome",
         Error::NotSent { .. } => "not_sent",
         Error::NoQuorum { .. } => "no_quorum",

@@ -1,6 +1,6 @@
 //! What each built-in behaviour attacks, and what must happen before it can.
 
-use crate::{Behaviour, behaviours};
+use crate::{Behaviour, all_behaviours};
 
 /// A built-in behaviour.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +54,7 @@ pub enum Trigger {
     Proposal,
     ProposalForFirstClient,
     ProposalAfterRefusal,
+    Race,
     ForwardedRequest,
     Lease,
     ViewChange,
@@ -68,19 +69,24 @@ pub enum Trigger {
 impl Trigger {
     /// Whether the replica must become the primary first.
     pub fn needs_primary(self) -> bool {
+        self.needs_proposals() || self == Trigger::NewView
+    }
+
+    /// Whether the replica must be the primary while requests arrive.
+    pub fn needs_proposals(self) -> bool {
         matches!(
             self,
             Trigger::Proposal
                 | Trigger::ProposalForFirstClient
                 | Trigger::ProposalAfterRefusal
-                | Trigger::NewView
+                | Trigger::Race
         )
     }
 
     /// What a test must do. Completes the phrase "to trigger it,".
     pub fn advice(self) -> &'static str {
         match self {
-            Trigger::AnyMessage => "let it run beside the other replicas",
+            Trigger::AnyMessage => "send any request",
             Trigger::Chance => "keep writing until it has deviated: it does so only now and then",
             Trigger::Write => "send a write",
             Trigger::Prepare => "send a write while it is a backup; replica 0 is the first primary",
@@ -93,6 +99,10 @@ impl Trigger {
             Trigger::ProposalAfterRefusal => {
                 "make it the primary, and let a client send 512 ordered reads of a large value at once, \
                  so that the cluster has no room for the results of its second request"
+            }
+            Trigger::Race => {
+                "make it the primary of a cluster with parties, let another party write, and then, \
+                 without waiting for that result, let its own party write within a second"
             }
             Trigger::ForwardedRequest => {
                 "make it a backup, cut the link between a client and the primary, and send a few \
@@ -135,10 +145,10 @@ pub struct UnknownBehaviour {
 
 /// Finds a behaviour by name.
 pub fn find_behaviour(name: &str) -> Result<BehaviourKind, UnknownBehaviour> {
-    let found = behaviours().into_iter().find(|kind| kind.name == name);
+    let found = all_behaviours().into_iter().find(|kind| kind.name == name);
     found.ok_or_else(|| UnknownBehaviour { name: name.to_owned() })
 }
 
 fn names() -> Vec<&'static str> {
-    behaviours().iter().map(|kind| kind.name).collect()
+    all_behaviours().iter().map(|kind| kind.name).collect()
 }

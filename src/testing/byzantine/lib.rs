@@ -13,14 +13,16 @@ mod behaviours;
 mod catalogue;
 pub mod signatures;
 
-pub use behaviours::{AlternatingBehaviour, behaviours};
+pub use behaviours::{AlternatingBehaviour, all_behaviours, behaviours};
 pub use catalogue::{BehaviourKind, Target, Trigger, UnknownBehaviour, find_behaviour};
 
 use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientId, Committee, Digest, Instant, ReplicaId};
-use quorate_message::{ActiveEpoch, Body, PeerMessage, Signed, ToClient, VerifiedPeerMessage};
+use quorate_core::types::{ClientId, Committee, Digest, Instant, ReplicaId, Span};
+use quorate_message::{
+    ActiveEpoch, Body, PeerMessage, Request, Signed, ToClient, Verified, VerifiedPeerMessage,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, MutexGuard};
 
@@ -88,6 +90,15 @@ pub struct ByzantineReplica {
     pub now: Instant,
     /// Time of the next call of [`Behaviour::on_time`].
     pub wakes_at: Instant,
+    /// What the behaviour has put off during its latest call, and for how long.
+    #[doc(hidden)]
+    pub postponed: Vec<(Span, Postponed)>,
+}
+
+#[doc(hidden)]
+pub enum Postponed {
+    Request(ClientRequest),
+    Reply(ToClient),
 }
 
 /// Maximum number of sent messages that a byzantine replica remembers.
@@ -139,6 +150,17 @@ impl ByzantineReplica {
         let collusion = self.collusion();
         let (epoch, signer) = collusion.keys.get(&by)?;
         (*epoch == self.epoch.id()).then(|| Signed::sign(body, epoch, signer.as_ref()))
+    }
+
+    /// Lets this replica's correct code handle a request after a delay.
+    pub fn handle_later(&mut self, delay: Span, request: ClientRequest) {
+        self.postponed.push((delay, Postponed::Request(request)));
+    }
+
+    /// Sends a message after a delay, to the client for which [`Behaviour::on_reply`] was called. It
+    /// has no effect in any other method.
+    pub fn reply_later(&mut self, delay: Span, message: ToClient) {
+        self.postponed.push((delay, Postponed::Reply(message)));
     }
 
     /// The shared keys and plan.
@@ -250,20 +272,64 @@ pub struct Outbound<'a, To = ReplicaId, Message = PeerMessage> {
 /// An [`Outbound`] message to a client.
 pub type OutboundReply<'a> = Outbound<'a, ClientId, ToClient>;
 
+/// A client's signed request, on its way to a byzantine replica's correct code. You cannot change it,
+/// because the other replicas would notice that its client never signed it.
+#[derive(Clone, Debug)]
+pub struct ClientRequest {
+    /// The party of its client, if that has one.
+    pub party: Option<String>,
+    /// Whether that is the party which runs this replica.
+    pub is_from_own_party: bool,
+    /// Whether this replica is the primary, and so decides when the request is ordered.
+    pub is_for_primary: bool,
+    #[doc(hidden)]
+    pub signed: Verified<Signed<Request>>,
+    /// The input that has carried it, from its client or from a backup.
+    #[doc(hidden)]
+    pub input: Box<quorate_replica::Input>,
+}
+
+impl ClientRequest {
+    /// The request, with its client and its operations.
+    pub fn body(&self) -> &Request {
+        &self.signed.body
+    }
+}
+
 /// A way to deviate from the protocol.
 pub trait Behaviour: Send {
+    /// Returns the requests that this replica's correct code is to handle in place of one that has
+    /// arrived. To drop the request, return none. To reorder it, keep it and return it from a later
+    /// call. To delay it, pass it to [`ByzantineReplica::handle_later`].
+    ///
+    /// The same request may arrive several times, because its client repeats it, and the backups
+    /// forward it to the primary.
+    fn on_request(
+        &mut self,
+        _: &mut ByzantineReplica,
+        request: ClientRequest,
+    ) -> Vec<ClientRequest> {
+        vec![request]
+    }
+
+    /// How often the attack has achieved its aim, if holding back a request is only its preparation.
+    /// A test's verdict then counts these in place of the requests that were dropped or delayed.
+    fn successes(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the messages to send to one replica in place of a correct one.
     fn on_send(&mut self, Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
         vec![message]
     }
 
-    /// Returns the messages to send to a client in place of a correct one.
+    /// Returns the messages to send to a client in place of a correct one. To delay one, pass it to
+    /// [`ByzantineReplica::reply_later`].
     fn on_reply(&mut self, Outbound { message, .. }: OutboundReply) -> Vec<ToClient> {
         vec![message]
     }
 
     /// Changes a peer's message before this replica's correct code handles it.
-    #[doc(hidden)]
     fn on_receive(&mut self, _: &ByzantineReplica, _: &mut VerifiedPeerMessage) {}
 
     /// Returns delayed messages that are due.

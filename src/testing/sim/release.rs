@@ -6,7 +6,9 @@
 use quorate_core::types::ClientId;
 use quorate_kv::{KeyValue, KvRefusal, KvResult};
 use quorate_state::stream::{Position, Topic, TopicChanges};
-use quorate_state::{Denial, KeyRange, RawContext, RawData, RawService, RawSnapshot, Touched};
+use quorate_state::{
+    Denial, KeyRange, Owner, RawContext, RawData, RawService, RawSnapshot, Touched,
+};
 use std::sync::Arc;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -77,8 +79,8 @@ impl RawService for NewKeyValue {
         KeyValue.query(client, operation, data)
     }
 
-    fn touches(&self, client: ClientId, operation: &[u8]) -> Vec<Touched> {
-        KeyValue.touches(client, operation)
+    fn touches(&self, client: ClientId, owner: &Owner, operation: &[u8]) -> Vec<Touched> {
+        KeyValue.touches(client, owner, operation)
     }
 
     fn is_renewal(&self, operation: &[u8]) -> bool {

@@ -1,10 +1,11 @@
 //! The options of a cluster.
 
-use crate::cluster::{Attacker, Cluster};
+use crate::attack::{Attack, CreateBehaviour};
+use crate::cluster::Cluster;
 use crate::settings::{Setting, write_files};
 use crate::temporary::temporary_directory;
 use crate::{ClusterError, Network};
-use quorate_byzantine::{Behaviour, Collusion, UnknownBehaviour, find_behaviour};
+use quorate_byzantine::{Behaviour, Collusion, find_behaviour};
 use quorate_config::{InitOptions, Ports, ports};
 use quorate_core::name::Name;
 use quorate_core::random::Random;
@@ -30,7 +31,7 @@ pub struct ClusterBuilder {
     options: InitOptions,
     parties: Option<Vec<String>>,
     settings: Vec<Setting>,
-    attackers: Vec<(u16, Result<Attacker, UnknownBehaviour>)>,
+    attackers: Vec<(u16, Attacker)>,
     service: Arc<dyn RawService>,
     has_network: bool,
     allows_divergence: bool,
@@ -38,6 +39,11 @@ pub struct ClusterBuilder {
 }
 
 quorate_core::debug_as_name!(ClusterBuilder);
+
+enum Attacker {
+    Named(String),
+    Own(CreateBehaviour),
+}
 
 impl ClusterBuilder {
     pub(crate) fn new() -> ClusterBuilder {
@@ -73,12 +79,11 @@ impl ClusterBuilder {
         self
     }
 
-    /// Makes a replica misbehave in the named way, also after it is restarted.
+    /// Makes a replica misbehave in the named way from its start; [`Cluster::corrupt`] does so later.
     /// `docs/reference/behaviours.md` lists the behaviours. All byzantine replicas of the cluster
     /// collude.
     pub fn byzantine(mut self, id: u16, behaviour: &str) -> ClusterBuilder {
-        let kind = find_behaviour(behaviour);
-        self.attackers.push((id, kind.map(|kind| Attacker::new(Some(kind), kind.create))));
+        self.attackers.push((id, Attacker::Named(behaviour.to_owned())));
         self
     }
 
@@ -89,7 +94,7 @@ impl ClusterBuilder {
         id: u16,
         create: impl Fn() -> Box<dyn Behaviour> + Send + Sync + 'static,
     ) -> ClusterBuilder {
-        self.attackers.push((id, Ok(Attacker::new(None, create))));
+        self.attackers.push((id, Attacker::Own(Arc::new(create))));
         self
     }
 
@@ -125,8 +130,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Lets [`Cluster::shutdown`] pass even if a byzantine replica has never deviated from the
-    /// protocol.
+    /// Lets [`Cluster::shutdown`] pass even if a byzantine replica has not deviated from the
+    /// protocol while it served the application.
     pub fn allow_idle(mut self) -> ClusterBuilder {
         self.allows_idle = true;
         self
@@ -184,34 +189,36 @@ impl ClusterBuilder {
         if let Ports::From(_) = options.ports {
             options.ports = Ports::Given(ports::free(count));
         }
-        let mut attackers = BTreeMap::new();
-        for (id, attacker) in &self.attackers {
-            if *id >= options.replicas {
-                return Err(ClusterError::Unknown { kind: "replica", id: usize::from(*id), count });
-            }
-            if attackers.insert(*id, attacker.clone()?).is_some() {
-                return Err(ClusterError::Options(format!(
-                    "replica {id} has two behaviours: name it once"
-                )));
-            }
-        }
         let parties = options.parties.iter().map(|(name, _)| name.clone()).collect();
         let mut layout = write_files(options, &self.settings)?;
         let network = self.has_network.then(|| Network::interpose(&mut layout)).transpose()?;
         let seed = getrandom::u64().map_err(io::Error::other)?;
-        Ok(Cluster {
+        let mut cluster = Cluster {
             nodes: BTreeMap::new(),
             witnesses: BTreeMap::new(),
             layout,
             parties,
             network,
-            attackers,
+            faults: (0..count).map(|_| Arc::default()).collect(),
+            attacks: Vec::new(),
             collusion: Arc::new(Mutex::new(Collusion::new(&mut Random::new(seed)))),
             service: Arc::clone(&self.service),
             allows_divergence: self.allows_divergence,
             allows_idle: self.allows_idle,
             next_client: Default::default(),
             _directory: directory,
-        })
+        };
+        for (id, attacker) in &self.attackers {
+            if cluster.has_fault(*id, |faults| faults.was_corrupt) {
+                let problem = format!("replica {id} has two behaviours: name it once");
+                return Err(ClusterError::Options(problem));
+            }
+            let attack = match attacker {
+                Attacker::Named(name) => Attack::of(find_behaviour(name)?),
+                Attacker::Own(create) => Attack::new(None, Arc::clone(create)),
+            };
+            cluster.begin_attack(*id, attack)?;
+        }
+        Ok(cluster)
     }
 }

@@ -1,56 +1,84 @@
-//! Makes the replica of a real node byzantine.
+//! Lets the replica of a real node obey a test's [`Faults`], and above all its byzantine behaviour.
 //!
-//! Each outgoing message passes through a [`Behaviour`], once for each recipient. The log shows the
-//! first deviations from the protocol.
+//! Each incoming request and each outgoing message passes through a [`Behaviour`], the latter once
+//! for each recipient. The log shows the first deviations from the protocol.
 
-use quorate_byzantine::{Behaviour, ByzantineReplica, Collusion, Outbound};
+use crate::attack::{Attack, Audience, Faults};
+use quorate_byzantine::{
+    Behaviour, ByzantineReplica, ClientRequest, Collusion, Outbound, Postponed,
+};
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, View};
+use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, View};
 use quorate_kv::{KvOutcome, KvResult};
 use quorate_message::{
-    ActiveEpoch, Commit, LedgerResponse, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome,
-    ToClient, VerifiedPeerMessage, ViewChange,
+    ActiveEpoch, BatchItem, Commit, LedgerResponse, NewView, PeerMessage, PrePrepare, Prepare,
+    ReplyOutcome, Request, Signed, ToClient, Verified, VerifiedClientMessage, VerifiedPeerMessage,
+    ViewChange,
 };
 use quorate_net::Directory;
 use quorate_node::internal::Interceptor;
-use quorate_replica::{Outgoing, To};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use quorate_replica::{Input, Outgoing, Replica, To};
+use std::sync::{Arc, MutexGuard};
 
 /// The prefix of each log message that reports a deviation from the protocol.
 pub(crate) const DEVIATION: &str = "deviated from the protocol: ";
+
+/// The log message for the first deviation of a process that the application has met.
+pub(crate) const MET: &str = "the application has met this replica's attack";
 
 /// Only this many deviations are logged. Later ones are just counted.
 const MAX_LOGGED: usize = 64;
 
 /// Passes a node's messages through a byzantine behaviour, which may drop, change, delay or add
-/// messages.
-pub struct ByzantineInterceptor(Mutex<Sender>);
+/// messages. While the replica has no such behaviour, it changes none.
+pub struct ByzantineInterceptor {
+    faults: Arc<Faults>,
+    sender: Mutex<Sender>,
+}
 
 struct Sender {
     replica: ByzantineReplica,
-    behaviour: Box<dyn Behaviour>,
+    /// The replica's epoch and its signer of votes there. Only a byzantine replica shares that key
+    /// with the collusion.
+    epoch: (Arc<ActiveEpoch>, Option<Arc<dyn Signer>>),
+    role: Option<Role>,
+    is_suspended: bool,
+    was_corrupt: bool,
+    /// The requests that the behaviour has released, which must not reach it a second time.
+    released: Vec<Verified<Signed<Request>>>,
+    /// What the behaviour has put off, with the time at which it is due.
+    delayed: Vec<(Instant, Delayed)>,
     /// Number of deviations in the log.
     logged: usize,
-    /// Number of all deviations.
-    deviations: Arc<AtomicU64>,
+}
+
+struct Role {
+    attack: Arc<Attack>,
+    behaviour: Box<dyn Behaviour>,
+    audience: Audience,
+}
+
+enum Delayed {
+    Request(ClientRequest),
+    Reply(ClientProcess, ToClient),
 }
 
 impl ByzantineInterceptor {
-    /// Creates the interceptor of a replica with this behaviour and identity key. Replicas that
-    /// share one `collusion` value coordinate their attacks.
+    /// Creates the interceptor of a replica with this identity key. Replicas that share one
+    /// `collusion` value coordinate their attacks.
     pub fn new(
-        behaviour: Box<dyn Behaviour>,
+        faults: Arc<Faults>,
         id: ReplicaId,
         directory: &Directory,
         identity: Arc<dyn Signer>,
         collusion: Arc<Mutex<Collusion>>,
     ) -> ByzantineInterceptor {
+        let epoch = ActiveEpoch::first(Arc::clone(directory.genesis()));
         let replica = ByzantineReplica {
             id,
-            epoch: ActiveEpoch::first(Arc::clone(directory.genesis())),
+            epoch: Arc::clone(&epoch),
             signer: Arc::clone(&identity),
             identity,
             random: Random::new(u64::from(id.0) + 1),
@@ -59,20 +87,46 @@ impl ByzantineInterceptor {
             collusion,
             now: Instant(0),
             wakes_at: Instant(u64::MAX),
+            postponed: Vec::new(),
         };
-        let deviations = Arc::default();
-        ByzantineInterceptor(Mutex::new(Sender { replica, behaviour, logged: 0, deviations }))
+        let sender = Sender {
+            replica,
+            epoch: (epoch, None),
+            role: None,
+            is_suspended: false,
+            was_corrupt: false,
+            released: Vec::new(),
+            delayed: Vec::new(),
+            logged: 0,
+        };
+        ByzantineInterceptor { faults, sender: Mutex::new(sender) }
     }
 
-    /// Makes the interceptor count its deviations from the protocol in the given shared counter.
-    pub(crate) fn count_in(&self, deviations: Arc<AtomicU64>) {
-        self.0.lock().deviations = deviations;
+    /// The sender, with the behaviour that the test wants it to have now.
+    fn sender(&self) -> MutexGuard<'_, Sender> {
+        let faults = self.faults.obey();
+        let mut sender = self.sender.lock();
+        sender.is_suspended = faults.is_attack_suspended;
+        sender.was_corrupt = faults.was_corrupt;
+        let current = sender.role.as_ref().map(|role| Arc::as_ptr(&role.attack));
+        if current != faults.attack.as_ref().map(Arc::as_ptr) {
+            sender.role = faults.attack.clone().map(|attack| Role {
+                behaviour: (attack.create)(),
+                attack,
+                audience: Audience::default(),
+            });
+            sender.follow_epoch();
+        }
+        sender
     }
 }
 
 impl Interceptor for ByzantineInterceptor {
     fn on_send(&self, message: Outgoing, send: &mut dyn FnMut(Outgoing)) {
-        let mut sender = self.0.lock();
+        let mut sender = self.sender();
+        if sender.role.is_none() || sender.is_suspended {
+            return send(message);
+        }
         match message {
             Outgoing::Peer(To::Peer(to), epoch, message) => {
                 sender.send_to_peer(to, epoch, *message, send);
@@ -89,38 +143,157 @@ impl Interceptor for ByzantineInterceptor {
         }
     }
 
-    fn on_receive(&self, message: &mut VerifiedPeerMessage) {
-        let Sender { replica, behaviour, .. } = &mut *self.0.lock();
-        replica.hear(message);
-        behaviour.on_receive(replica, message);
+    fn on_input(&self, replica: &Replica, now: Instant, input: &mut Input) {
+        let mut sender = self.sender();
+        sender.replica.now = now;
+        // Even an honest replica must not take its own earlier lies for signs of a rolled-back disk.
+        if let Input::Peer { message, .. } = input
+            && sender.was_corrupt
+        {
+            sender.replica.hear(message);
+        }
+        sender.receive(replica, input);
     }
 
     fn on_epoch(&self, epoch: &Arc<ActiveEpoch>, signer: Option<Arc<dyn Signer>>) {
-        self.0.lock().replica.begin_epoch(epoch, signer);
+        let mut sender = self.sender();
+        sender.epoch = (Arc::clone(epoch), signer);
+        sender.follow_epoch();
     }
 
-    fn on_tick(&self, now: Instant, send: &mut dyn FnMut(Outgoing)) {
-        let mut sender = self.0.lock();
-        let Sender { replica, behaviour, .. } = &mut *sender;
-        replica.now = now;
-        if behaviour.next().is_none_or(|due| due > now) {
-            return;
+    fn on_tick(&self, now: Instant, send: &mut dyn FnMut(Outgoing)) -> Vec<Input> {
+        let mut sender = self.sender();
+        sender.replica.now = now;
+        sender.wake_behaviour(send);
+        let due = Vec::from_iter(sender.delayed.extract_if(.., |(due, _)| *due <= now));
+        let mut inputs = Vec::new();
+        for (_, delayed) in due {
+            match delayed {
+                Delayed::Reply(to, message) => send(Outgoing::Client(to, message)),
+                Delayed::Request(request) => {
+                    sender.released.push(request.signed);
+                    inputs.push(*request.input);
+                }
+            }
         }
-        let epoch = replica.epoch.number();
-        let delayed = behaviour.on_time(replica, now);
-        replica.wakes_at = behaviour.next().unwrap_or(Instant(u64::MAX));
-        for (to, message) in delayed {
-            sender.deviate(&format!("replica {to}"), "nothing", &[describe_message(&message)]);
-            send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
-        }
+        inputs
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        self.0.lock().behaviour.next()
+        let sender = self.sender();
+        let role = sender.role.as_ref().filter(|_| !sender.is_suspended);
+        let delayed = sender.delayed.iter().map(|(due, _)| *due);
+        delayed.chain(role.and_then(|role| role.behaviour.next())).min()
+    }
+}
+
+/// The client's request in an input, whether it comes from the client or from a backup.
+fn request_in(input: &Input) -> Option<&Verified<Signed<Request>>> {
+    match input {
+        Input::Client { message: VerifiedClientMessage::Request(request), .. } => Some(request),
+        Input::Peer { message, .. } => match &**message {
+            VerifiedPeerMessage::Relay(request) => Some(request),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+impl Role {
+    fn watch_audience(&mut self, input: &Input, executed: Seq) {
+        if let Some(request) = request_in(input) {
+            self.audience.on_request(&request.body.operations, executed);
+        }
+        if let Input::Client { message: VerifiedClientMessage::Read(_, query), .. } = input {
+            self.audience.on_read(query, executed);
+        }
+        // A backup usually learns of a request from the primary's proposal.
+        if let Input::Peer { message, .. } = input
+            && let VerifiedPeerMessage::Propose(_, batch) = &**message
+            && let Some(batch) = batch.clone().exempt()
+        {
+            for item in batch.items() {
+                if let BatchItem::Request(request) = item {
+                    self.audience.on_request(&request.body.operations, executed);
+                }
+            }
+        }
     }
 }
 
 impl Sender {
+    fn follow_epoch(&mut self) {
+        let (epoch, signer) = &self.epoch;
+        match self.role {
+            Some(_) => self.replica.begin_epoch(epoch, signer.clone()),
+            None => self.replica.collusion().leave(self.replica.id),
+        }
+    }
+
+    fn receive(&mut self, replica: &Replica, input: &mut Input) {
+        let signed = request_in(input).cloned();
+        if let Some(index) = self.released.iter().position(|other| Some(other) == signed.as_ref()) {
+            self.released.remove(index);
+            return;
+        }
+        let Some(role) = &mut self.role else { return };
+        role.watch_audience(input, replica.executed());
+        if self.is_suspended {
+            return;
+        }
+        if let Input::Peer { message, .. } = input {
+            role.behaviour.on_receive(&self.replica, message);
+        }
+        let Some(signed) = signed else { return };
+
+        let client = signed.body.client;
+        let party = replica.state().client(client).and_then(|record| record.owner.party().cloned());
+        let own = replica.epoch().member(replica.id());
+        let request = ClientRequest {
+            is_from_own_party: party.is_some() && party.as_ref() == own.map(|own| &own.name),
+            party: party.map(|party| party.to_string()),
+            is_for_primary: replica.epoch().committee().primary(replica.view()) == replica.id(),
+            signed: signed.clone(),
+            // A tick does no harm, and stands in for the request if the behaviour keeps that.
+            input: Box::new(std::mem::replace(input, Input::Tick)),
+        };
+        let earlier_successes = role.behaviour.successes();
+        let mut handled = role.behaviour.on_request(&mut self.replica, request);
+        let is_unchanged = matches!(&handled[..], [only] if only.signed == signed);
+        let has_deviated = match role.behaviour.successes() {
+            None => !is_unchanged,
+            successes => successes > earlier_successes,
+        };
+        if has_deviated {
+            self.deviate(|| format!("dropped, delayed or reordered a request of client {client}"));
+        }
+
+        if !handled.is_empty() {
+            *input = *handled.remove(0).input;
+        }
+        for request in handled {
+            self.replica.handle_later(Span::ZERO, request);
+        }
+        self.take_postponed(None);
+    }
+
+    fn wake_behaviour(&mut self, send: &mut dyn FnMut(Outgoing)) {
+        let now = self.replica.now;
+        let Some(Role { behaviour, .. }) = &mut self.role else { return };
+        if self.is_suspended || behaviour.next().is_none_or(|due| due > now) {
+            return;
+        }
+        let epoch = self.replica.epoch.number();
+        let delayed = behaviour.on_time(&mut self.replica, now);
+        self.replica.wakes_at = behaviour.next().unwrap_or(Instant(u64::MAX));
+        for (to, message) in delayed {
+            let sent = [describe_message(&message)];
+            self.deviate(|| describe_change(&format!("replica {to}"), "nothing", &sent));
+            send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
+        }
+        self.take_postponed(None);
+    }
+
     fn send_to_peer(
         &mut self,
         to: ReplicaId,
@@ -130,14 +303,16 @@ impl Sender {
     ) {
         self.replica.remember(&message);
         let outbound = Outbound { sender: &mut self.replica, to, message: message.clone() };
-        let sent = self.behaviour.on_send(outbound);
+        let sent = self.role.as_mut().expect("it is byzantine").behaviour.on_send(outbound);
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_message).collect();
-            self.deviate(&format!("replica {to}"), &describe_message(&message), &sent);
+            let honest = describe_message(&message);
+            self.deviate(|| describe_change(&format!("replica {to}"), &honest, &sent));
         }
         for message in sent {
             send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
         }
+        self.take_postponed(None);
     }
 
     fn send_to_client(
@@ -148,29 +323,48 @@ impl Sender {
     ) {
         let outbound =
             Outbound { sender: &mut self.replica, to: to.client, message: message.clone() };
-        let sent = self.behaviour.on_reply(outbound);
+        let sent = self.role.as_mut().expect("it is byzantine").behaviour.on_reply(outbound);
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_reply).collect();
-            self.deviate(&format!("client {}", to.client), &describe_reply(&message), &sent);
+            let honest = describe_reply(&message);
+            self.deviate(|| describe_change(&format!("client {}", to.client), &honest, &sent));
         }
         for message in sent {
             send(Outgoing::Client(to, message));
         }
+        self.take_postponed(Some(to));
+    }
+
+    /// Schedules what the behaviour has just put off. `client` is the one that it was answering.
+    fn take_postponed(&mut self, client: Option<ClientProcess>) {
+        let now = self.replica.now;
+        for (delay, postponed) in self.replica.postponed.drain(..) {
+            let delayed = match postponed {
+                Postponed::Request(request) => Some(Delayed::Request(request)),
+                Postponed::Reply(message) => client.map(|to| Delayed::Reply(to, message)),
+            };
+            self.delayed.extend(delayed.map(|delayed| (now.plus(delay), delayed)));
+        }
     }
 
     /// Counts a deviation, and logs it if it is one of the first.
-    fn deviate(&mut self, to: &str, honest: &str, sent: &[String]) {
-        self.deviations.fetch_add(1, Ordering::Relaxed);
-        if self.logged == MAX_LOGGED {
-            return;
+    fn deviate(&mut self, describe: impl FnOnce() -> String) {
+        let Some(Role { attack, audience, .. }) = &self.role else { return };
+        if audience.is_application() && attack.met() == 0 {
+            tracing::warn!("{MET}");
         }
-        self.logged += 1;
-        match sent {
-            [] => tracing::warn!("{DEVIATION}sent nothing to {to}, instead of {honest}"),
-            sent => {
-                tracing::warn!("{DEVIATION}sent {to} {}, instead of {honest}", sent.join(" and "));
-            }
+        attack.count(audience.is_application());
+        if self.logged < MAX_LOGGED {
+            self.logged += 1;
+            tracing::warn!("{DEVIATION}{}", describe());
         }
+    }
+}
+
+fn describe_change(to: &str, honest: &str, sent: &[String]) -> String {
+    match sent {
+        [] => format!("sent nothing to {to}, instead of {honest}"),
+        sent => format!("sent {to} {}, instead of {honest}", sent.join(" and ")),
     }
 }
 

@@ -17,7 +17,7 @@ pub struct ListedBehaviour {
 
 /// All behaviours, grouped by what they attack.
 pub fn list_behaviours() -> Vec<ListedBehaviour> {
-    let mut kinds = quorate_byzantine::behaviours();
+    let mut kinds = quorate_byzantine::all_behaviours();
     kinds.sort_by_key(|kind| kind.target);
     let listed = kinds.into_iter().map(|kind| ListedBehaviour {
         name: kind.name,

@@ -1,23 +1,25 @@
 //! A cluster in this process. Its nodes use real files, sockets and threads, in a temporary
 //! directory and on local ports.
 
+use crate::attack::{Attack, CurrentFaults, Faults};
 use crate::byzantine::ByzantineInterceptor;
 use crate::governance::Administrators;
 use crate::witness::{Witness, WitnessAt};
 use crate::{ClusterBuilder, ClusterError, Finding, Network, verdict};
-use quorate_byzantine::{Behaviour, BehaviourKind, Collusion};
-use quorate_client::{Client, ClientBuilder, KeyValueClient, Policy};
+use quorate_byzantine::Collusion;
+use quorate_client::verify::ReceiptVerifier;
+use quorate_client::{Client, ClientBuilder, KeyValueClient};
 use quorate_config::{ConfigError, Layout};
 use quorate_core::name::Name;
 use quorate_core::sync::Mutex;
 use quorate_core::types::Committee;
 use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder, NodeError, NodeStatus};
-use quorate_state::RawService;
+use quorate_state::{Policy, RawService};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -34,38 +36,18 @@ pub struct Cluster {
     pub(crate) layout: Layout,
     pub(crate) parties: Vec<Name>,
     pub(crate) network: Option<Network>,
-    pub(crate) attackers: BTreeMap<u16, Attacker>,
+    pub(crate) faults: Vec<Arc<Faults>>,
+    /// Every attack since the start, with its replica.
+    pub(crate) attacks: Vec<(u16, Arc<Attack>)>,
     pub(crate) collusion: Arc<Mutex<Collusion>>,
     pub(crate) service: Arc<dyn RawService>,
     pub(crate) allows_divergence: bool,
     pub(crate) allows_idle: bool,
-    pub(crate) next_client: AtomicUsize,
+    pub(crate) next_client: AtomicU32,
     pub(crate) _directory: TempDir,
 }
 
 quorate_core::debug_as_name!(Cluster);
-
-/// A replica's byzantine behaviour and its count of deviations, which are kept across restarts.
-#[derive(Clone)]
-pub(crate) struct Attacker {
-    /// None for a behaviour that is not built in.
-    kind: Option<BehaviourKind>,
-    create: Arc<dyn Fn() -> Box<dyn Behaviour> + Send + Sync>,
-    deviations: Arc<AtomicU64>,
-}
-
-impl Attacker {
-    pub(crate) fn new(
-        kind: Option<BehaviourKind>,
-        create: impl Fn() -> Box<dyn Behaviour> + Send + Sync + 'static,
-    ) -> Attacker {
-        Attacker { kind, create: Arc::new(create), deviations: Arc::default() }
-    }
-
-    fn deviations(&self) -> u64 {
-        self.deviations.load(Ordering::Relaxed)
-    }
-}
 
 /// # Beginning and end
 impl Cluster {
@@ -83,18 +65,20 @@ impl Cluster {
     /// | finding | when | opt out with |
     /// | --- | --- | --- |
     /// | [`Finding::Diverged`] | correct replicas differ in one of their last 128 states, or differed at a checkpoint | [`ClusterBuilder::allow_divergence`] |
-    /// | [`Finding::Idle`] | a byzantine replica has never dropped, changed, delayed or added a message | [`ClusterBuilder::allow_idle`] |
+    /// | [`Finding::Idle`] | a byzantine replica has not dropped, changed, delayed or added a message while it served the application | [`ClusterBuilder::allow_idle`] |
     /// | [`Finding::Crashed`] | a replica has stopped by itself, e.g. because the service panicked | |
     pub async fn shutdown(mut self) -> Result<(), ClusterError> {
         let mut findings = Vec::new();
-        for (&id, attacker) in self.attackers.iter().filter(|_| !self.allows_idle) {
-            let attacker = attacker.clone();
-            let kind = attacker.kind;
-            let is_running = self.nodes.contains_key(&id);
-            let has_deviated = move || attacker.deviations() > 0;
-            findings.extend(
-                unblock(move || verdict::find_idle(id, kind, is_running, has_deviated)).await,
-            );
+        for id in self.ids() {
+            self.resume(id)?;
+        }
+        for (id, attack) in self.attacks.clone().into_iter().filter(|_| !self.allows_idle) {
+            let is_current = |faults: &CurrentFaults| {
+                faults.attack.as_ref().is_some_and(|current| Arc::ptr_eq(current, &attack))
+            };
+            let is_running = self.nodes.contains_key(&id) && self.has_fault(id, is_current);
+            let find = move || verdict::find_idle(id, attack.kind, is_running, || attack.met() > 0);
+            findings.extend(unblock(find).await);
         }
         if !self.allows_divergence {
             // We give lagging replicas time to catch up before we compare states. If a replica
@@ -105,9 +89,7 @@ impl Cluster {
         while let Some((replica, node)) = self.nodes.pop_first() {
             if let Err(error) = node.stop().await {
                 let cause = match error {
-                    NodeError::Bug => {
-                        "see the panic above, e.g. of its service or its behaviour".to_owned()
-                    }
+                    NodeError::Bug => "see the panic above, e.g. of its behaviour".to_owned(),
                     error => error.to_string(),
                 };
                 // If a byzantine replica has crashed, that explains why it never misbehaved, so we
@@ -133,7 +115,10 @@ impl Cluster {
             // We also wait for byzantine replicas, because a primary that is still starting would
             // be replaced before it could misbehave. But a replica that already misbehaves may
             // never become ready, so we stop waiting at its first deviation.
-            self.wait_ready_or(id, || self.deviations(id) > 0).await?;
+            let has_deviated = |faults: &CurrentFaults| {
+                faults.attack.as_ref().is_some_and(|attack| attack.has_deviated())
+            };
+            self.wait_ready_or(id, || self.has_fault(id, has_deviated)).await?;
         }
         Ok(())
     }
@@ -155,41 +140,64 @@ impl Cluster {
     }
 
     /// Connects the client that belongs to a party. This client may read all keys. It may write the
-    /// keys under the party's name, such as `acme/price`, and any keys that a policy allows it to
-    /// write.
+    /// keys under the party's name, such as `acme/price`, and those that [`Cluster::allow`] or a
+    /// policy adds.
     pub async fn party(&self, name: &str) -> Result<KeyValueClient, ClusterError> {
-        let builder = self.client_builder(self.client_of(name)?)?;
-        Ok(KeyValueClient::new(builder.connect().await?))
+        Ok(KeyValueClient::new(self.party_client(name).await?))
+    }
+
+    /// Connects a party's client for any service, like [`Cluster::party`].
+    pub async fn party_client(&self, name: &str) -> Result<Client, ClusterError> {
+        Ok(self.client_builder(self.client_of(name)?)?.connect().await?)
     }
 
     /// The number of a party's own client, for [`Cluster::client_builder`] and [`Network`].
-    pub fn client_of(&self, party: &str) -> Result<usize, ClusterError> {
-        Ok(self.first_party_client() + self.find_party(party)?)
+    pub fn client_of(&self, party: &str) -> Result<u32, ClusterError> {
+        Ok(self.first_party_client() + u32::from(self.replica_of(party)?))
+    }
+
+    /// The number of a party's replica.
+    pub fn replica_of(&self, party: &str) -> Result<u16, ClusterError> {
+        let found = self.ids().zip(&self.parties).find(|(_, name)| name.as_str() == party);
+        found.map(|(id, _)| id).ok_or_else(|| ClusterError::UnknownParty(party.to_owned()))
     }
 
     /// Returns a builder for the client with this number, so that a test can change its options
     /// before connecting.
-    pub fn client_builder(&self, client: usize) -> Result<ClientBuilder, ClusterError> {
+    pub fn client_builder(&self, client: u32) -> Result<ClientBuilder, ClusterError> {
         let count = self.layout.clients.len();
         let unknown = ClusterError::Unknown { kind: "client", id: client, count };
-        let path = self.layout.clients.get(client).ok_or(unknown)?;
+        let path = self.layout.clients.get(client as usize).ok_or(unknown)?;
         Ok(ClientBuilder::from_file(path)?.raw_service(Arc::clone(&self.service)).timeout(TIMEOUT))
     }
 
-    fn first_party_client(&self) -> usize {
-        self.layout.clients.len() - self.parties.len()
+    /// A verifier of this cluster's receipts, as an outsider would have it.
+    pub fn verifier(&self) -> Result<ReceiptVerifier, ClusterError> {
+        Ok(ReceiptVerifier::from_file(&self.layout.cluster, &self.layout.id.0.to_string())?)
     }
 
-    fn find_party(&self, name: &str) -> Result<usize, ClusterError> {
-        let found = self.parties.iter().position(|party| party.as_str() == name);
-        found.ok_or_else(|| ClusterError::UnknownParty(name.to_owned()))
+    fn first_party_client(&self) -> u32 {
+        (self.layout.clients.len() - self.parties.len()) as u32
     }
 }
 
-/// # Policies
+/// # Rights and policies
 /// These methods need [`ClusterBuilder::parties`]. Each one submits a real governance proposal,
-/// which the administrators of all parties approve.
+/// which the administrators of all parties approve. Byzantine replicas behave honestly meanwhile, so
+/// that the set-up cannot use up an attack that is meant for the application.
 impl Cluster {
+    /// Gives the clients of these parties a further right, written as for `quorate client rights`.
+    /// For example, `rw:deals/` lets them read and write all keys that begin with `deals/`.
+    pub async fn allow(
+        &self,
+        right: &str,
+        parties: impl IntoIterator<Item: AsRef<str>>,
+    ) -> Result<(), ClusterError> {
+        let right = right.parse().map_err(|error| ClusterError::Options(format!("{error}")))?;
+        let parties = self.names_of(parties)?;
+        self.govern(async |administrators| administrators.allow(right, &parties).await).await
+    }
+
     /// Protects an empty prefix with a policy such as [`Policy::Owned`] or [`Policy::WriteOnce`],
     /// and lets the parties write there.
     pub async fn set_policy(
@@ -197,8 +205,8 @@ impl Cluster {
         prefix: impl AsRef<[u8]>,
         policy: Policy,
     ) -> Result<(), ClusterError> {
-        let administrators = Administrators::connect(&self.layout, &self.parties).await?;
-        administrators.set_policy(prefix.as_ref(), policy).await
+        self.govern(async |administrators| administrators.set_policy(prefix.as_ref(), policy).await)
+            .await
     }
 
     /// Protects a prefix that has no keys yet, so that its keys change only if `needed` of these
@@ -209,42 +217,39 @@ impl Cluster {
         needed: u16,
         parties: impl IntoIterator<Item: AsRef<str>>,
     ) -> Result<(), ClusterError> {
-        let mut names = BTreeSet::new();
-        for party in parties {
-            names.insert(self.parties[self.find_party(party.as_ref())?].clone());
-        }
-        let parties = names.into_iter().collect();
+        let parties = self.names_of(parties)?.into();
         self.set_policy(prefix, Policy::Consent { needed, parties }).await
     }
-}
 
-/// # Faults
-impl Cluster {
-    /// Starts a replica with the data that it has on disk, unless it is already running.
-    pub async fn start(&mut self, id: u16) -> Result<(), ClusterError> {
-        if self.nodes.contains_key(&id) {
-            return Ok(());
+    fn names_of(
+        &self,
+        parties: impl IntoIterator<Item: AsRef<str>>,
+    ) -> Result<Vec<Name>, ClusterError> {
+        let mut names = BTreeSet::new();
+        for party in parties {
+            names.insert(self.parties[usize::from(self.replica_of(party.as_ref())?)].clone());
         }
-        self.start_node(id, self.node_builder(id)?).await
+        Ok(names.into_iter().collect())
     }
 
-    /// Stops a replica, if it is running. A primary does not hand over its role first, so the other
-    /// replicas have to replace it through a view change.
-    pub async fn stop(&mut self, id: u16) -> Result<(), ClusterError> {
-        match self.nodes.remove(&id) {
-            None => self.config_path(id).map(drop),
-            Some(node) => node.stop().await.map_err(|error| ClusterError::Node { id, error }),
-        }
+    async fn govern(
+        &self,
+        change: impl AsyncFnOnce(Administrators) -> Result<(), ClusterError>,
+    ) -> Result<(), ClusterError> {
+        let administrators = Administrators::connect(&self.layout, &self.parties).await?;
+        self.suspend_attacks(true);
+        let changed = change(administrators).await;
+        // A slow replica would otherwise meet the set-up's last batch when it is byzantine again.
+        let working = self.witnesses_of(self.working());
+        unblock(move || verdict::catch_up(&working)).await;
+        self.suspend_attacks(false);
+        changed
     }
 
-    /// The links between all replicas and clients.
-    ///
-    /// # Panics
-    /// If the cluster was built without [`ClusterBuilder::controlled_network`].
-    #[track_caller]
-    pub fn network(&self) -> &Network {
-        let problem = "the replicas connect directly: add .controlled_network() to the builder";
-        self.network.as_ref().expect(problem)
+    fn suspend_attacks(&self, are_suspended: bool) {
+        for faults in &self.faults {
+            faults.change(|faults| faults.is_attack_suspended = are_suspended);
+        }
     }
 }
 
@@ -258,13 +263,15 @@ impl Cluster {
         self.nodes.get(&id).map(Node::status)
     }
 
-    /// How many messages a replica has dropped, changed, delayed or added so far.
+    /// How many messages a replica has dropped, changed, delayed or added while it served the
+    /// application.
     pub fn deviations(&self, id: u16) -> u64 {
-        self.attackers.get(&id).map_or(0, Attacker::deviations)
+        let own = self.attacks.iter().filter(|(replica, _)| *replica == id);
+        own.map(|(_, attack)| attack.met()).sum()
     }
 
     /// Waits until every correct replica has executed all acknowledged writes. Replicas that are
-    /// stopped, or cut off from a quorum, are not waited for.
+    /// stopped, paused or cut off from a quorum, are not waited for.
     pub async fn catch_up(&self) -> Result<(), ClusterError> {
         let working = self.correct_among(self.working());
         let behind = unblock(move || verdict::catch_up_within(&working, TIMEOUT)).await;
@@ -277,8 +284,7 @@ impl Cluster {
         id: u16,
         condition: impl FnMut(&NodeStatus) -> bool,
     ) -> Result<Arc<NodeStatus>, ClusterError> {
-        self.config_path(id)?;
-        let node = self.nodes.get(&id).ok_or(ClusterError::Stopped(id))?;
+        let node = self.node(id)?;
         let status = tokio::time::timeout(TIMEOUT, node.wait_for(condition)).await;
         status.map_err(|_| ClusterError::Timeout(node.status()))
     }
@@ -303,7 +309,7 @@ impl Cluster {
         }
     }
 
-    fn ids(&self) -> std::ops::Range<u16> {
+    pub(crate) fn ids(&self) -> std::ops::Range<u16> {
         0..u16::try_from(self.layout.replicas.len()).unwrap_or(u16::MAX)
     }
 
@@ -311,15 +317,30 @@ impl Cluster {
         Committee::new(self.ids().end).expect("the cluster's files are valid").quorum()
     }
 
-    fn config_path(&self, id: u16) -> Result<&Path, ClusterError> {
+    pub(crate) fn config_path(&self, id: u16) -> Result<&Path, ClusterError> {
         let count = self.layout.replicas.len();
-        let unknown = ClusterError::Unknown { kind: "replica", id: usize::from(id), count };
+        let unknown = ClusterError::Unknown { kind: "replica", id: id.into(), count };
         Ok(self.layout.replicas.get(usize::from(id)).ok_or(unknown)?)
     }
 
+    pub(crate) fn node(&self, id: u16) -> Result<&Node, ClusterError> {
+        self.config_path(id)?;
+        self.nodes.get(&id).ok_or(ClusterError::Stopped(id))
+    }
+
+    pub(crate) fn faults_of(&self, id: u16) -> Result<Arc<Faults>, ClusterError> {
+        self.config_path(id)?;
+        Ok(Arc::clone(&self.faults[usize::from(id)]))
+    }
+
+    pub(crate) fn has_fault(&self, id: u16, is_fault: impl Fn(&CurrentFaults) -> bool) -> bool {
+        self.faults.get(usize::from(id)).is_some_and(|faults| is_fault(&faults.current()))
+    }
+
     /// The replicas that are running and can reach a quorum.
-    fn working(&self) -> Vec<u16> {
-        let running = Vec::from_iter(self.nodes.keys().copied());
+    pub(crate) fn working(&self) -> Vec<u16> {
+        let mut running = Vec::from_iter(self.nodes.keys().copied());
+        running.retain(|id| !self.has_fault(*id, |faults| faults.is_paused));
         match &self.network {
             Some(network) => network.in_quorum(running, self.quorum()),
             None if running.len() >= self.quorum() => running,
@@ -327,9 +348,13 @@ impl Cluster {
         }
     }
 
-    fn correct_among(&self, ids: Vec<u16>) -> BTreeMap<u16, WitnessAt> {
-        let correct = ids.into_iter().filter(|id| !self.attackers.contains_key(id));
-        correct.map(|id| (id, WitnessAt::Here(Arc::clone(&self.witnesses[&id])))).collect()
+    fn correct_among(&self, mut ids: Vec<u16>) -> BTreeMap<u16, WitnessAt> {
+        ids.retain(|id| !self.has_fault(*id, |faults| faults.was_corrupt));
+        self.witnesses_of(ids)
+    }
+
+    fn witnesses_of(&self, ids: Vec<u16>) -> BTreeMap<u16, WitnessAt> {
+        ids.into_iter().map(|id| (id, WitnessAt::Here(Arc::clone(&self.witnesses[&id])))).collect()
     }
 }
 
@@ -351,16 +376,16 @@ impl Cluster {
     pub fn node_builder(&self, id: u16) -> Result<NodeBuilder, ClusterError> {
         let config = ReplicaConfig::load(self.config_path(id)?)?;
         let node = NodeBuilder::from_config(config.clone())?.raw_service(Arc::clone(&self.service));
-        let Some(attacker) = self.attackers.get(&id) else { return Ok(node) };
+        let faults = self.faults_of(id)?;
+        let was_wiped = faults.current().was_wiped;
         let interceptor = ByzantineInterceptor::new(
-            (attacker.create)(),
+            faults,
             config.id,
             &config.directory,
             Arc::new(config.keys().map_err(ConfigError::from)?.identity_key),
             Arc::clone(&self.collusion),
         );
-        interceptor.count_in(Arc::clone(&attacker.deviations));
-        Ok(node.interceptor(interceptor))
+        Ok(node.interceptor(interceptor).recover(was_wiped))
     }
 
     pub async fn start_node(&mut self, id: u16, node: NodeBuilder) -> Result<(), ClusterError> {
@@ -384,6 +409,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        for faults in &self.faults {
+            faults.change(|faults| faults.is_paused = false);
+        }
         // A test that fails early never reaches `shutdown`. We still print any divergence, because
         // it may be the cause of the failure.
         if let Some(finding) = self.take_divergence() {

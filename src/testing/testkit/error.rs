@@ -6,8 +6,8 @@ use quorate_byzantine::UnknownBehaviour;
 use quorate_client::ConnectError;
 use quorate_config::{ConfigError, InitError};
 use quorate_node::{NodeError, NodeStatus};
+use std::io;
 use std::sync::Arc;
-use std::{fmt, io};
 
 /// Why a cluster does not start, a command to it fails, or its test has not passed.
 #[derive(thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum ClusterError {
         /// `replica` or `client`.
         kind: &'static str,
         /// Requested number.
-        id: usize,
+        id: u32,
         /// Number of replicas or clients in the cluster.
         count: usize,
     },
@@ -37,7 +37,7 @@ pub enum ClusterError {
     #[error("there is no party {0:?}: name it in ClusterBuilder::parties")]
     UnknownParty(String),
     /// The command needs a cluster with parties.
-    #[error("policies need parties: name them with ClusterBuilder::parties")]
+    #[error("policies and rights need parties: name them with ClusterBuilder::parties")]
     NoParties,
     /// The options contradict each other, or describe no cluster.
     #[error("{0}")]
@@ -53,9 +53,9 @@ pub enum ClusterError {
         /// The problem.
         why: String,
     },
-    /// The cluster has not accepted a policy.
-    #[error("cannot set the policy: {0}")]
-    Policy(Box<dyn std::error::Error + Send + Sync>),
+    /// The cluster has not accepted a policy or a right.
+    #[error("cannot change the cluster: {0}")]
+    Governance(Box<dyn std::error::Error + Send + Sync>),
     /// The files cannot be written.
     #[error(transparent)]
     Init(
@@ -102,13 +102,7 @@ pub enum ClusterError {
     Behind(Vec<u16>),
 }
 
-/// A test that returns or unwraps an error prints it with `Debug`, so `Debug` shows the same
-/// readable message as `Display`.
-impl fmt::Debug for ClusterError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, out)
-    }
-}
+quorate_core::debug_as_display!(ClusterError);
 
 fn with_opt_out(finding: &Finding) -> String {
     let method = match finding {

@@ -1,15 +1,17 @@
-//! Sets policies, with the approval of all parties.
+//! Sets policies and rights, with the approval of all parties.
 
 use crate::ClusterError;
 use crate::cluster::TIMEOUT;
+use quorate_admin::governance::rights::with_right;
 use quorate_admin::governance::{
     AdminKey, GovernanceError, Planner, Proposer, Submitter, policies,
 };
 use quorate_client::internal::ClientConfig;
-use quorate_client::{Client, ClientBuilder, Policy};
-use quorate_config::Layout;
+use quorate_client::{Client, ClientBuilder};
+use quorate_config::{AccessGrant, Layout};
 use quorate_core::name::Name;
-use quorate_message::proposal::MAX_LIFETIME;
+use quorate_message::proposal::{Change, ClientChange, MAX_LIFETIME};
+use quorate_state::Policy;
 
 /// The admin keys of all parties, and a client that submits the proposals signed with them.
 pub struct Administrators {
@@ -39,6 +41,36 @@ impl Administrators {
         result.map_err(refused)
     }
 
+    /// Adds a right to those of these parties' own clients.
+    pub async fn allow(self, right: AccessGrant, parties: &[Name]) -> Result<(), ClusterError> {
+        let result = self.propose_right(right, parties).await;
+        self.client.close().await;
+        result.map_err(refused)
+    }
+
+    async fn propose_right(
+        &self,
+        right: AccessGrant,
+        parties: &[Name],
+    ) -> Result<(), GovernanceError> {
+        let Administrators { proposer, config, client, .. } = self;
+        let added = AccessGrant::rights(&[right]).keys;
+        let mut changes = Vec::new();
+        for (_, record) in client.clients().await? {
+            let party = record.owner.party().filter(|party| parties.contains(party));
+            let from = record.rights.clone();
+            let to = added.iter().cloned().fold(from.clone(), |to, right| with_right(&to, right));
+            if let Some(name) = party.filter(|_| record.is_party_client() && to != from).cloned() {
+                changes.push(Change::Client(ClientChange::SetRights { name, from, to }));
+            }
+        }
+        if !changes.is_empty() {
+            let submitter = Submitter { client, config, survey_timeout: None };
+            submitter.open(proposer.draft(&submitter, |_| Ok(changes.clone())).await?).await?;
+        }
+        Ok(())
+    }
+
     async fn propose(&self, prefix: &[u8], policy: Policy) -> Result<(), GovernanceError> {
         let Administrators { parties, proposer, config, client } = self;
         let writers = if policy.parties().is_empty() { parties } else { policy.parties() };
@@ -54,5 +86,5 @@ impl Administrators {
 }
 
 fn refused(error: impl std::error::Error + Send + Sync + 'static) -> ClusterError {
-    ClusterError::Policy(Box::new(error))
+    ClusterError::Governance(Box::new(error))
 }

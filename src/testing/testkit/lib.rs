@@ -10,24 +10,24 @@
 //! let cluster = Cluster::builder().byzantine(2, "client-liar").start().await?;
 //! let client = cluster.key_value().await?;
 //! client.put("price", "42").await?;
-//! assert_eq!(client.get("price").await?.found.map(|item| item.value), Some("42".into()));
+//! assert!(client.get("price").await?.item.is_some_and(|item| item.value == "42"));
 //! cluster.shutdown().await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! End each test with [`Cluster::shutdown`], which checks for failures that your own assertions
-//! would miss. It fails if correct replicas have diverged, or if a byzantine replica never got to
-//! misbehave.
+//! would miss. It fails if correct replicas have diverged, or if the application never met the
+//! attack of a byzantine replica.
 //!
 //! | to | use |
 //! | --- | --- |
-//! | make a replica misbehave | [`ClusterBuilder::byzantine`] |
-//! | write an attack of your own | [`unstable::Behaviour`], [`ClusterBuilder::behaviour`] |
-//! | stop and restart replicas | [`Cluster::stop`], [`Cluster::start`] |
+//! | make a replica misbehave | [`ClusterBuilder::byzantine`], [`Cluster::corrupt`], [`Cluster::make_honest`] |
+//! | write an attack of your own | [`unstable::Behaviour`], [`ClusterBuilder::behaviour`], [`Cluster::corrupt_with`] |
+//! | crash, freeze and restart replicas | [`Cluster::kill`], [`Cluster::pause`], [`Cluster::wipe`], [`Cluster::stop`], [`Cluster::start`] |
 //! | delay and partition | [`Network`] |
 //! | change parameters and timeouts | [`ClusterBuilder::set`] |
-//! | act as several organisations | [`ClusterBuilder::parties`], [`Cluster::party`] |
+//! | act as several organisations | [`ClusterBuilder::parties`], [`Cluster::party`], [`Cluster::allow`] |
 //! | protect keys | [`Cluster::set_policy`], [`Cluster::require_consent`] |
 //! | run a service of your own | [`ClusterBuilder::service`] |
 //! | look inside | [`Cluster::status`], [`Cluster::wait_for`], [`Cluster::deviations`] |
@@ -37,11 +37,13 @@
 #![warn(missing_docs, unreachable_pub)]
 
 mod admin;
+mod attack;
 mod builder;
 mod byzantine;
 mod catalogue;
 mod cluster;
 mod error;
+mod faults;
 mod governance;
 mod http;
 mod network;
@@ -55,8 +57,8 @@ pub use builder::ClusterBuilder;
 pub use cluster::Cluster;
 pub use error::ClusterError;
 pub use network::{Links, Network, Site};
-pub use quorate_client::Policy;
 pub use quorate_node::NodeStatus;
+pub use quorate_state::Policy;
 pub use verdict::Finding;
 
 /// What you need to write an attack of your own.
@@ -64,13 +66,20 @@ pub use verdict::Finding;
 /// An attack works on the protocol's messages, so unlike the rest of this crate, this module may
 /// change in any release. If you use it, require an exact version of the crate.
 pub mod unstable {
-    pub use quorate_byzantine::{Behaviour, ByzantineReplica, Outbound, OutboundReply};
+    pub use quorate_byzantine::{
+        Behaviour, ByzantineReplica, ClientRequest, Outbound, OutboundReply,
+    };
+    /// The operations and results of the key-value store, which have `from_bytes` and `to_bytes`.
+    #[doc(no_inline)]
+    pub use quorate_kv as store;
+    pub use quorate_service::internal::{decode_operation, encode_result};
     #[doc(no_inline)]
     pub use {
         quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, View},
+        quorate_core::wire::Blob,
         quorate_message::{
-            Checkpoint, Commit, NewView, PeerMessage, PrePrepare, Prepare, Reply, ReplyOutcome,
-            Signed, ToClient, ViewChange,
+            Batch, BatchItem, Checkpoint, Commit, NewView, PeerMessage, PrePrepare, Prepare, Reply,
+            ReplyOutcome, Request, Signed, ToClient, VerifiedPeerMessage, ViewChange,
         },
     };
 }
@@ -78,6 +87,7 @@ pub mod unstable {
 /// For Quorate's own binary and tests. Not part of the public API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::attack::{Attack, Faults};
     pub use crate::byzantine::ByzantineInterceptor;
     pub use crate::catalogue::{ListedBehaviour, list_behaviours};
     pub use crate::governance::Administrators;

@@ -5,7 +5,7 @@
 //! closes, so it exits even if the parent process is killed.
 
 use super::admin;
-use super::byzantine::DEVIATION;
+use super::byzantine::{DEVIATION, MET};
 use quorate_config::paths::CONFIG;
 use quorate_config::{ConfigError, Layout};
 use quorate_node::internal::ReplicaConfig;
@@ -147,8 +147,17 @@ impl Processes {
     /// How many deviations from the protocol a replica has logged. The real number may be higher,
     /// because the replica logs only the first deviations of each run of its process.
     pub fn deviations(&self, id: u16) -> usize {
+        self.count_in_log(id, DEVIATION)
+    }
+
+    /// In how many runs of a replica's process the application has met one of its deviations.
+    pub fn attacks_met(&self, id: u16) -> usize {
+        self.count_in_log(id, MET)
+    }
+
+    fn count_in_log(&self, id: u16, message: &str) -> usize {
         let log = fs::read(self.log(id)).unwrap_or_default();
-        String::from_utf8_lossy(&log).matches(DEVIATION).count()
+        String::from_utf8_lossy(&log).matches(message).count()
     }
 
     /// Process id of a replica, if it runs.

@@ -39,8 +39,8 @@ pub enum Finding {
         /// Where they differ, such as `the key "updated"`. None if the states are no longer kept.
         difference: Option<String>,
     },
-    /// A byzantine replica sent exactly what a correct replica would have sent, so the test never
-    /// exercised the attack.
+    /// The application never met the attack of a byzantine replica. While that was serving the
+    /// application, it sent exactly what a correct replica would have sent.
     Idle {
         /// Number of the replica.
         replica: u16,
@@ -122,23 +122,23 @@ pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Result<Option<Find
     Ok(None)
 }
 
-/// Returns a finding if a byzantine replica has never deviated from the protocol. `kind` is `None`
+/// Returns a finding if the application has met no deviation of a byzantine replica. `kind` is `None`
 /// for a behaviour that is not built in.
 pub fn find_idle(
     replica: u16,
     kind: Option<BehaviourKind>,
     is_running: bool,
-    has_deviated: impl Fn() -> bool,
+    is_met: impl Fn() -> bool,
 ) -> Option<Finding> {
     // We don't wait for behaviours that act at random or periodically. They would deviate
     // eventually, but only after the test has ended, which would prove nothing.
     let acts_by_chance = kind.is_some_and(|kind| kind.trigger == Trigger::Chance);
     let began = Instant::now();
-    while is_running && !acts_by_chance && !has_deviated() && began.elapsed() < PATIENCE {
+    while is_running && !acts_by_chance && !is_met() && began.elapsed() < PATIENCE {
         sleep(POLL_INTERVAL);
     }
-    let custom = "cause a message that its `on_send` or `on_reply` changes";
-    (!has_deviated()).then(|| Finding::Idle {
+    let custom = "cause a message that its `on_request`, `on_send` or `on_reply` changes";
+    (!is_met()).then(|| Finding::Idle {
         replica,
         behaviour: kind.map(|kind| kind.name),
         trigger: kind.map_or(custom, |kind| kind.trigger.advice()),
@@ -162,8 +162,9 @@ impl fmt::Display for Finding {
             }
             Finding::Idle { replica, behaviour, trigger } => write!(
                 out,
-                "Replica {replica} ({}) never deviated from the protocol, so the test has met no \
-                 attack. To trigger it, {trigger}.",
+                "Replica {replica} ({}) never deviated from the protocol while it served the \
+                 application, so the test has met no attack. To trigger it, {trigger}. If the test's \
+                 set-up has used the attack up, corrupt the replica after the set-up.",
                 behaviour.unwrap_or("your own behaviour")
             ),
             Finding::Crashed { replica, cause } => {

@@ -57,7 +57,10 @@ async fn write_and_read(client: &KeyValueClient, phase: &str) {
         let key = format!("{phase} {number}");
         tasks.spawn(async move {
             client.put(key.as_bytes(), key.as_bytes()).await.expect("written");
-            let found = client.get(key.as_bytes()).await.expect("read").found;
+            let found = client.get(key.as_bytes()).await.expect("read").item;
+            assert_eq!(found.map(|found| found.value), Some(key.clone().into()));
+            // The command line and the Python client read without a revision, which needs a quorum.
+            let found = client.raw_get(key.as_bytes(), None).await.expect("read");
             assert_eq!(found.map(|found| found.value), Some(key.as_str().into()));
         });
     }
@@ -109,7 +112,7 @@ async fn run_behaviour(behaviour: &str) {
     let mut last = 0;
     for number in 0..frequent_checkpoints().checkpoint_interval {
         let key = format!("up to a checkpoint {number}");
-        last = client.put(key.as_bytes(), b"value").await.expect("written").seq.0;
+        last = client.put(key.as_bytes(), b"value").await.expect("written").seq;
     }
 
     until("the correct replicas have executed all and have a stable checkpoint", async || {

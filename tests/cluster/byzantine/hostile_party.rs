@@ -3,7 +3,9 @@
 
 use super::attacks::{Attack, IDLE_MACHINE, requests, require_release_build};
 use super::usage::ONE_ATTACK;
-use crate::support::{Cluster, ReplicaProcesses, replica_processes, status_of, until, within};
+use crate::support::{
+    Cluster, ReplicaProcesses, leased, replica_processes, status_of, until, within,
+};
 use quorate_client::KeyValueClient;
 use quorate_core::types::{ReplicaId, Span};
 use quorate_kv::{LeaseId, LeaseOperation};
@@ -194,9 +196,9 @@ async fn time_abandoned_lease(client: KeyValueClient, lease: LeaseId) -> Duratio
     client.lease(LeaseOperation::Grant(lease, Span::from(LEASE))).await.expect("granted");
     let granted = Instant::now();
     let key = format!("acme/{lease}");
-    client.put_with_lease(key.as_bytes(), b"", lease).await.expect("attached");
+    client.execute(leased(key.as_bytes(), b"", lease)).await.expect("attached");
     within("the lease ends", async {
-        while client.get(&key).await.expect("read").found.is_some() {
+        while client.get(&key).await.expect("read").item.is_some() {
             sleep(2 * STEP).await;
         }
     })

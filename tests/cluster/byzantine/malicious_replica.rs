@@ -10,8 +10,8 @@ async fn write_survives_a_malicious_primary() -> Result<(), Box<dyn std::error::
 
     client.put("price", "42").await?;
 
-    let item = client.get("price").await?.found.expect("it was written");
-    assert_eq!(item.value, "42".into());
+    let item = client.get("price").await?.item.expect("it was written");
+    assert_eq!(item.value, "42");
     // This fails if the attack never happened, or if the correct replicas have diverged.
     Ok(cluster.shutdown().await?)
 }

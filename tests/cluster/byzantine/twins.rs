@@ -109,7 +109,7 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
     }
     until("the replica has caught up", async || {
         processes.require_alive(TWIN).expect("the replica runs");
-        let executed = client.put(b"more", b"value").await.expect("written").seq.0;
+        let executed = client.put(b"more", b"value").await.expect("written").seq;
         status_at(first).is_some_and(|status| status.is_voting() && status.executed + 8 >= executed)
     })
     .await;
@@ -160,12 +160,12 @@ async fn write_and_read(client: &KeyValueClient, phase: &str) -> u64 {
     let mut last = 0;
     for number in 0..20u8 {
         let key = format!("{phase} {number}");
-        last = client.put(key.as_bytes(), &[number]).await.expect("written").seq.0;
+        last = client.put(key.as_bytes(), &[number]).await.expect("written").seq;
     }
     for number in 0..20u8 {
         let key = format!("{phase} {number}");
-        let found = client.get(key.as_bytes()).await.expect("read").found;
-        assert_eq!(found.map(|found| found.value), Some([number].as_slice().into()));
+        let found = client.get(key.as_bytes()).await.expect("read").item;
+        assert_eq!(found.map(|found| found.value), Some(vec![number].into()));
     }
     last
 }

@@ -4,7 +4,7 @@ use crate::support::{
     Cluster, TEST_TIMEOUT, frequent_checkpoints, replica_processes, status_of, until, within,
 };
 use futures_core::Stream;
-use quorate_client::{Error, KeyValueClient, Watch};
+use quorate_client::{Error, Item, KeyValueClient, Watch};
 use quorate_config::ports;
 use quorate_config::{InitOptions, Ports};
 use quorate_kv::KvRefusal;
@@ -55,12 +55,12 @@ async fn watch_returns_each_change_once_and_in_order() {
             .expect("no end")
             .expect("a change");
         assert_eq!(event.item.expect("a value").value[..], number.to_be_bytes());
-        assert_eq!(event.previous.is_some(), number >= 5);
+        assert_eq!(event.writer.as_deref(), Some("client-0"));
     }
     reader.compact(first + 50).await.expect("compacted");
     let mut too_early = reader.watch_after(KeyRange::all(), first);
     let refused = next_of_stream(&mut too_early).await;
-    assert_eq!(refused, Some(Err(Error::Service(KvRefusal::Compacted))));
+    assert_eq!(refused, Some(Err(Error::Refused(KvRefusal::Compacted))));
     assert_eq!(next_of_stream(&mut too_early).await, None, "the stream ends with its error");
 }
 
@@ -74,7 +74,7 @@ async fn long_range_is_read_at_one_revision() {
     for key in keys {
         client.put(key, &old).await.expect("written");
     }
-    let mut items = client.items(KeyRange::prefix(b"a/"));
+    let mut items = client.items(KeyRange::prefix(b"a/")).await.expect("the first page");
     let mut found = vec![items.next().await.expect("read")];
     client.put(b"a/2", b"new").await.expect("written");
     client.delete(b"a/3").await.expect("deleted");
@@ -100,7 +100,7 @@ async fn keys_of_lease_live_as_long_as_their_client() {
         let lease = owner.grant(ttl).await.expect("granted");
         let written = lease.put(b"hosts/7", b"up").await;
         let is_renewed = tokio::time::timeout(2 * ttl, lease.lost()).await.is_err();
-        let found = other.get(b"hosts/7").await.expect("read").found;
+        let found = other.get(b"hosts/7").await.expect("read").item;
         if is_renewed && lease.is_held() {
             assert!(found.is_some(), "a held lease has lost its key: {written:?}");
             break lease;
@@ -109,10 +109,8 @@ async fn keys_of_lease_live_as_long_as_their_client() {
         assert!(ttl < TEST_TIMEOUT / 2, "no lease is renewed");
     };
     drop(lease);
-    until("the key is deleted", async || {
-        other.get(b"hosts/7").await.expect("read").found.is_none()
-    })
-    .await;
+    until("the key is deleted", async || other.get(b"hosts/7").await.expect("read").item.is_none())
+        .await;
 }
 
 /// The client cannot know when the cluster has granted the lease, only that it was after the
@@ -147,7 +145,7 @@ async fn waiter_with_deleted_key_does_not_get_the_lock() {
     };
     let both = async { tokio::join!(waiter.lock(b"a", b"", TEST_TIMEOUT), release) };
     let token = within("the waiter gives up", both).await.0.map(|lock| lock.token());
-    assert!(matches!(token, Err(Error::Service(KvRefusal::NoLease { .. }))), "{token:?}");
+    assert!(matches!(token, Err(Error::Refused(KvRefusal::NoLease { .. }))), "{token:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -158,7 +156,7 @@ async fn holder_with_deleted_key_has_lost_the_lock() {
     let mut lost = std::pin::pin!(lock.lost());
     tokio::select! {
         () = &mut lost => panic!("the holder may change its value"),
-        written = lock.lease().put(lock.key(), b"new") => written.expect("written"),
+        written = lock.lease().put(lock.key(), b"new") => drop(written.expect("written")),
     }
     client.delete(lock.key()).await.expect("deleted");
     within("the holder notices the loss", lost).await;
@@ -174,7 +172,7 @@ async fn holder_that_overwrites_its_key_without_the_lease_keeps_the_lock_until_i
     let mut next = std::pin::pin!(client.lock(b"a", b"", TEST_TIMEOUT));
     let early = tokio::time::timeout(Duration::from_millis(500), &mut next).await;
     assert!(early.is_err(), "two holders");
-    let leader = client.election("a").leader().await.expect("read").expect("a leader");
+    let leader = client.election("a").leader().await.expect("read").item.expect("a leader");
     assert_eq!(leader.created, lock.token());
     lock.unlock().await.expect("released");
     within("the next client gets the lock", next).await.expect("the lock");
@@ -356,4 +354,55 @@ fn resident_memory(process: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("Linux");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it runs");
     line.trim().trim_end_matches(" kB").parse().expect("a number")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_a_client_releases_its_locks_whether_they_are_held_or_dropped() {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let client = cluster.client(0).await;
+    let held = client.lock("held", "", HOUR).await.expect("the lock");
+    drop(client.lock("dropped", "", HOUR).await.expect("the lock"));
+    client.close().await;
+    assert!(!held.lease().is_held(), "another task must not go on using the lock");
+
+    let next = cluster.client(1).await;
+    for name in ["held", "dropped"] {
+        within("the next client gets the lock", next.lock(name, "", HOUR)).await.expect("the lock");
+    }
+}
+
+/// A watch from the revision of a read must neither miss a change, nor repeat one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_continues_exactly_where_a_read_has_ended() {
+    let cluster = Cluster::start(frequent_checkpoints()).await;
+    let writer = cluster.client(0).await;
+    let reader = cluster.client(1).await;
+    let count = async {
+        for number in 1_u64.. {
+            writer.put("count", number.to_string()).await.expect("written");
+            writer.put("other", "").await.expect("written");
+        }
+    };
+    let number = |item: Option<Item>| item.map_or(0, |item| item.version);
+    let check = async {
+        for round in 0..12 {
+            let keys = KeyRange::single("count");
+            let (item, revision) = match round % 3 {
+                0 => reader.get("count").await.map(|found| (found.item, found.revision)),
+                1 => reader.get_ordered("count").await.map(|found| (found.item, found.revision)),
+                _ => {
+                    let mut items = reader.items(keys.clone()).await.expect("listed");
+                    items.next().await.map(|item| (item, items.revision()))
+                }
+            }
+            .expect("read");
+            let next = reader.watch_after(keys, revision).next().await.expect("a change");
+            assert_eq!(number(next.item), number(item) + 1);
+        }
+    };
+    tokio::select! {
+        () = count => unreachable!("it counts for ever"),
+        () = within("the reads", check) => {}
+    }
 }

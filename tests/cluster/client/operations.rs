@@ -1,7 +1,7 @@
 //! Clients of a running cluster: operations, reads, and errors.
 
 use crate::support::{Cluster, builder, frequent_checkpoints, until, within};
-use quorate_client::{Action, CasResult, Compare, Error, HistoryQuery, KeyRange, ReadMode};
+use quorate_client::{Action, Cause, Compare, Error, KeyRange};
 use quorate_message::Parameters;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -14,26 +14,34 @@ async fn client_writes_compares_lists_and_deletes() {
     assert_eq!(second.revision, first.revision + 1);
 
     let swapped = client.compare_and_set(b"a", Some(b"2"), b"3").await.expect("compared");
-    assert!(matches!(swapped, CasResult::Set(_)), "{swapped:?}");
-    match client.compare_and_set(b"a", None, b"4").await.expect("compared") {
-        CasResult::Mismatch { found, .. } => assert_eq!(value(found), Some(b"3".to_vec())),
-        CasResult::Set(written) => panic!("{written:?}"),
+    assert!(swapped.has_matched, "{swapped:?}");
+    let mut refused = client.compare_and_set(b"a", None, b"4").await.expect("compared");
+    assert!(!refused.has_matched, "{refused:?}");
+    assert_eq!(value(refused.items.pop()), Some(b"3".to_vec()));
+
+    let created = client.put(b"b", b"x").await.expect("written").revision;
+    let mut before = client.items_at(KeyRange::all(), created - 1).await.expect("listed");
+    let only = before.next().await.expect("listed").expect("the first key");
+    assert_eq!(only.text(), Ok("3"));
+    assert_eq!(only.writer, "client-0");
+    assert_eq!(only.party.as_deref(), Some("admin-0"));
+    assert_eq!(before.next().await, Ok(None));
+
+    for (compare, holds) in [
+        (Compare::created("b", created), true),
+        (Compare::version("a", 3).different(), false),
+        (Compare::version("a", 2).greater(), true),
+        (Compare::value("a", "4").less(), true),
+        (Compare::unchanged_since(KeyRange::all(), created), true),
+        (Compare::unchanged_since(KeyRange::all(), created - 1), false),
+    ] {
+        let compared = client.txn().when(compare.clone()).commit().await.expect("compared");
+        assert_eq!(compared.has_matched, holds, "{compare:?}");
     }
 
-    client.put(b"b", b"x").await.expect("written");
-    let listed = client.list(b"", None, 1, ReadMode::Quorum).await.expect("listed").found;
-    assert_eq!(listed.items.len(), 1);
-    let rest = client
-        .list(b"", listed.next.as_deref(), 10, ReadMode::Ordered)
-        .await
-        .expect("listed")
-        .found;
-    assert_eq!(rest.items.iter().map(|item| &*item.key).collect::<Vec<_>>(), [b"b"]);
-    assert_eq!(rest.next, None);
-
-    assert!(client.delete(b"b").await.expect("deleted").1);
-    assert!(!client.delete(b"b").await.expect("deleted").1, "it did not exist any more");
-    assert_eq!(value(client.get(b"b").await.expect("read").found), None);
+    assert_eq!(client.delete(b"b").await.expect("deleted").deleted, 1);
+    assert_eq!(client.delete(b"b").await.expect("deleted").deleted, 0, "it did not exist any more");
+    assert_eq!(value(client.get(b"b").await.expect("read").item), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -45,8 +53,8 @@ async fn strings_and_bytes_name_the_same_keys() {
         client.put("a/price", 42.to_string()).await?;
         let unchanged = Compare::value(b"a/price", "42");
         client.txn().when(unchanged).then(Action::put("a/price", vec![43])).commit().await?;
-        let first = client.items(KeyRange::prefix("a/")).next().await?;
-        assert_eq!(client.get("a/price").await?.found, first);
+        let first = client.items(KeyRange::prefix("a/")).await?.next().await?;
+        assert_eq!(client.get("a/price").await?.item, first);
         Ok::<_, Error>(value(first))
     });
     assert_eq!(task.await.expect("no panic"), Ok(Some(vec![43])));
@@ -106,10 +114,11 @@ async fn dropped_writes_disturb_no_other_caller() {
         }
     }
     client.put(b"key", b"after").await.expect("written");
-    assert_eq!(value(client.get(b"key").await.expect("read").found), Some(b"after".to_vec()));
-    let listed = client.list(b"", None, 1_000, ReadMode::Ordered).await.expect("listed").found;
-    let mut abandoned = listed.items.iter().filter(|item| *item.key != *b"key");
-    assert!(abandoned.all(|item| *item.value == *b"abandoned"));
+    assert_eq!(value(client.get(b"key").await.expect("read").item), Some(b"after".to_vec()));
+    let mut listed = client.items(KeyRange::all()).await.expect("listed");
+    while let Some(item) = listed.next().await.expect("listed") {
+        assert!(item.key == "key" || item.value == "abandoned", "{item:?}");
+    }
 }
 
 /// K9
@@ -142,9 +151,14 @@ async fn write_without_quorum_times_out_and_names_missing_replicas() {
 async fn write_without_any_replica_is_reported_as_not_sent() {
     let cluster = Cluster::create_files(Parameters::default());
     let client = cluster.client_with_short_timeout(0).await;
-    let Err(Error::NotSent { missing }) = client.put(b"key", b"value").await else {
-        panic!("no replica runs");
-    };
+    let error = client.put(b"key", b"value").await.expect_err("no replica runs");
+    // This is how `main` prints an error that it returns.
+    let printed = format!("{:?}", Box::<dyn std::error::Error>::from(error.clone()));
+    assert!(
+        printed.contains("had no effect: not connected")
+            && printed.contains("run 'quorate status'")
+    );
+    let Error::NotSent { missing } = error else { panic!("{error}") };
     assert_eq!(missing.ids(), [0, 1, 2, 3]);
 }
 
@@ -152,8 +166,7 @@ async fn write_without_any_replica_is_reported_as_not_sent() {
 async fn history_without_a_quorum_fails_like_a_read() {
     let cluster = Cluster::create_files(Parameters::default());
     let client = cluster.client_with_short_timeout(0).await;
-    let query = HistoryQuery::of("key");
-    let failed = tokio::join!(client.history(query.clone()), client.history_with_receipt(query));
+    let failed = tokio::join!(client.history("key"), client.history_with_receipt("key"));
     assert!(
         matches!(failed, (Err(Error::NoQuorum { .. }), Err(Error::NoQuorum { .. }))),
         "{failed:?}"
@@ -168,10 +181,10 @@ async fn false_history_is_outvoted() {
     let reader = cluster.client(1).await;
     // Only some of its lies are about the lines, so the reader must meet many.
     until("the reader has noticed ten lies", async || {
-        let page = reader.history(HistoryQuery::of("key")).await.expect("a quorum");
-        let found = page.changes().map(|change| (change.revision, change.cause.name()));
-        assert_eq!(Vec::from_iter(found), [(written.revision, "alone")]);
-        reader.wrong_answers().await.get(&2).is_some_and(|lies| *lies >= 10)
+        let page = reader.history("key").await.expect("a quorum");
+        let found = page.changes.iter().map(|change| (change.revision, change.cause));
+        assert_eq!(Vec::from_iter(found), [(written.revision, Cause::Alone)]);
+        reader.wrong_answers().await.get("replica-2").is_some_and(|lies| *lies >= 10)
     })
     .await;
 }
@@ -190,8 +203,8 @@ async fn bundled_operations_get_their_own_results() {
             let key = format!("key-{index}");
             tasks.spawn(async move {
                 if ordered {
-                    let got = client.get_as(key.as_bytes(), ReadMode::Ordered).await.expect("read");
-                    let value = got.found.expect("the key exists").value;
+                    let got = client.get_ordered(&key).await.expect("read");
+                    let value = got.item.expect("the key exists").value;
                     assert_eq!(&*value, format!("value of {key}").as_bytes());
                 } else {
                     let value = format!("value of {key}");
@@ -207,6 +220,6 @@ async fn bundled_operations_get_their_own_results() {
     }
 }
 
-fn value(found: Option<quorate_kv::Item>) -> Option<Vec<u8>> {
+fn value(found: Option<quorate_client::Item>) -> Option<Vec<u8>> {
     found.map(|found| found.value.to_vec())
 }

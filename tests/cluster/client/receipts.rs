@@ -3,14 +3,15 @@
 use crate::support::{
     Cluster, ReplicaProcesses, expect_exit, frequent_checkpoints, start_processes, until_found,
 };
-use quorate_client::verify::{NoTxnError, Question, ReceiptVerifier, VerifyError};
-use quorate_client::{Action, Compare, KvRefusal, Receipt};
+use quorate_client::verify::{Question, ReceiptVerifier, VerifyError};
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_message::{self as message, ReceiptCertificate, Verified};
+use quorate_receipt::Receipt;
 
 fn verifier_of(cluster: &Cluster) -> ReceiptVerifier {
     let layout = &cluster.layout;
-    ReceiptVerifier::from_file(&layout.cluster, layout.id).expect("a valid cluster file")
+    ReceiptVerifier::from_file(&layout.cluster, &layout.id.0.to_string())
+        .expect("a valid cluster file")
 }
 
 /// Two receipts that are signed with the voting keys of epoch 0.
@@ -70,29 +71,31 @@ fn receipt_proves_only_what_was_executed() {
     drop(processes);
 
     let verifier = verifier_of(&cluster);
-    let expect = |file: &[u8], question| {
-        verifier.verify(file, &question).expect("a valid receipt").operation().clone()
+    let proves = |file: &[u8], question: Question| match verifier.verify(file, &question) {
+        Err(VerifyError::NotProven(_)) => false,
+        verdict => verdict.map(|_| true).expect("a valid question"),
     };
-    let verify = |file: &[u8]| expect(file, Question::Operation);
-    assert_eq!(verify(&written).client_name, "client-0".parse().expect("a name"));
-    assert_eq!(verify(&written).txn().expect("a put").actions, [Action::put(b"invoice", b"paid")]);
-    let unexpected = verifier.verify(&refused, &Question::Operation);
-    assert!(matches!(unexpected, Err(VerifyError::NotProven(_))));
-    let refusal = expect(&refused, Question::Refusal { party: None });
-    assert!(matches!(refusal.txn(), Err(NoTxnError::Refused(KvRefusal::NoLease { .. }))));
-    let txn = verify(&unmatched).txn().expect("a transaction");
-    assert_eq!((txn.has_matched, txn.compares), (false, vec![Compare::absent(b"invoice")]));
-    assert_eq!(txn.actions, [Action::delete(b"b")]);
+    assert!(proves(&written, Question::change("invoice").value("paid")));
+    assert!(!proves(&written, Question::change("invoice").value("paid").revision(99)));
+    assert!(!proves(&written, Question::change("invoice").value("paid").party("acme")));
+    assert!(!proves(&written, Question::change("invoice").value("paid").consent_of(["acme"])));
+    assert!(!proves(&refused, Question::operation()));
+    assert!(proves(&refused, Question::refusal()));
+    assert!(!proves(&unmatched, Question::change("a").value("1")));
+    for unfit in [Question::operation().value("paid"), Question::refusal().party("No Name")] {
+        let error = verifier.verify(&written, &unfit).expect_err("it would check nothing");
+        assert!(matches!(error, VerifyError::InvalidQuestion(_)), "{error}");
+    }
 
     assert!(matches!(
-        verifier.verify(&tamper(&written), &Question::Operation),
-        Err(VerifyError::Receipt(_))
+        verifier.verify(&tamper(&written), &Question::operation()),
+        Err(VerifyError::NotProven(_))
     ));
     let other = Cluster::create_files(frequent_checkpoints());
-    assert!(verifier_of(&other).verify(&written, &Question::Operation).is_err());
+    assert!(verifier_of(&other).verify(&written, &Question::operation()).is_err());
 
     let line = "receipt verify written --question operation --config config/client-0.toml";
-    let verdict = verifier.verify(&written, &Question::Operation).expect("a valid receipt");
+    let verdict = verifier.verify(&written, &Question::operation()).expect("a valid receipt");
     assert_eq!(expect_exit(&cluster.layout, 0, line), verdict.to_string());
     let other = other.layout.directory.join("config/cluster.toml");
     expect_exit(&cluster.layout, 4, &format!("{line} --cluster {}", other.display()));
@@ -170,7 +173,9 @@ fn cluster_file_counts_only_with_the_expected_id() {
     drop(processes);
 
     let real = Cluster::create_files(frequent_checkpoints());
-    assert!(ReceiptVerifier::from_file(&forger.layout.cluster, real.layout.id).is_err());
+    assert!(
+        ReceiptVerifier::from_file(&forger.layout.cluster, &real.layout.id.0.to_string()).is_err()
+    );
     let run = |code, command: &str, trust: &str| {
         expect_exit(
             &forger.layout,

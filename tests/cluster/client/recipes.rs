@@ -9,7 +9,7 @@ pub mod job_queue;
 
 use crate::support::{Cluster, frequent_checkpoints, within};
 use quorate_client::{KeyRange, KeyValueClient};
-use quorate_kv::LeaseOperation;
+use quorate_kv::{LeaseId, LeaseOperation};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -63,13 +63,13 @@ async fn former_leader_is_fenced(host: &KeyValueClient, other: &KeyValueClient) 
     assert!(election::publish(host, &first, b"1").await.expect("executed"));
 
     // Like a paused process, the first leader does not notice the end of its lease.
-    other.lease(LeaseOperation::Revoke(first.lease().id())).await.expect("revoked");
+    other.lease(LeaseOperation::Revoke(LeaseId(first.lease().id()))).await.expect("revoked");
     let second = election::lead(other, "host-2", TTL).await.expect("elected");
     assert_eq!(leader().await, Some(("host-2".into(), second.token())));
     assert!(second.token() > first.token());
     assert!(election::publish(other, &second, b"2").await.expect("executed"));
     assert!(!election::publish(host, &first, b"stale").await.expect("executed"));
-    assert_eq!(host.get(b"plan").await.expect("read").found.expect("a plan").value, "2".into());
+    assert_eq!(host.get(b"plan").await.expect("read").item.expect("a plan").value, "2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,7 +86,7 @@ async fn job_queue_example_hands_the_job_of_a_stalled_worker_to_another() {
     });
     let successor = async {
         has_claimed.notified().await;
-        other.lease(LeaseOperation::Revoke(stalled_lease.id())).await.expect("revoked");
+        other.lease(LeaseOperation::Revoke(LeaseId(stalled_lease.id()))).await.expect("revoked");
         job_queue::work(&other, &lease, async |input| input.to_ascii_uppercase()).await
     };
     let jobs = async {

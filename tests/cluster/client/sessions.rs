@@ -2,10 +2,10 @@
 
 use crate::support::{Cluster, TEST_TIMEOUT, expect_exit, quorate, start_processes, until, within};
 use quorate_client::Error;
-use quorate_client::internal::Refusal;
 use quorate_core::types::Span;
 use quorate_kv::{LeaseId, LeaseOperation};
 use quorate_message::Parameters;
+use quorate_state::Refusal;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -134,7 +134,7 @@ async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
         }
         assert!(command.await.expect("no panic"), "command {turn} failed");
     }
-    let found = busy.get(b"busy").await.expect("read").found.expect("written");
+    let found = busy.get(b"busy").await.expect("read").item.expect("written");
     assert_eq!(found.version, writes);
 }
 

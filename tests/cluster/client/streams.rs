@@ -1,7 +1,7 @@
 //! What the streams of watches carry (RD-8, RD-12, RD-13).
 
 use crate::support::within;
-use quorate_client::{Action, Delete, KeyRange, KeyValueClient};
+use quorate_client::{Action, KeyRange, KeyValueClient};
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
 use quorate_gateway::api::etcdserverpb::watch_request::RequestUnion;
@@ -42,9 +42,9 @@ async fn revision_above_the_credit_arrives_and_large_events_are_not_sent_by_all(
     for key in 0..8 {
         written = writer.put(&[key], &[key; VALUE_BYTES]).await.expect("written").revision;
     }
-    let delete = Action::Delete(Delete { keys: KeyRange::all(), returns_previous: false });
+    let delete = Action::delete_all(KeyRange::all());
     writer.txn().then(delete).commit().await.expect("deleted");
-    let mut watch = reader.watch_after(KeyRange::all(), written);
+    let mut watch = reader.raw_watch(KeyRange::all(), written);
     let (events, through) = within("the deletion", watch.next_revisions()).await.expect("events");
     assert_eq!((events.len(), through), (8, written + 1));
     for (key, event) in (0..).zip(events) {
@@ -130,8 +130,7 @@ async fn short_watches_do_not_keep_a_large_revision_from_arriving() {
         }
     };
     let writes = async {
-        let delete =
-            Action::Delete(Delete { keys: KeyRange::prefix(b"a"), returns_previous: false });
+        let delete = Action::delete_all(KeyRange::prefix(b"a"));
         writer.txn().then(delete).commit().await.expect("deleted");
         writer.put(b"other", b"1").await.expect("written");
         next_previous(&mut other).await

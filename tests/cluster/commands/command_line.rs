@@ -700,8 +700,8 @@ fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     let idle = runtime.block_on(cluster.client(1));
     let value =
-        |key| runtime.block_on(idle.get(key)).expect("an answer").found.expect("a value").value;
-    assert_eq!(value(b"a"), "1".into());
+        |key| runtime.block_on(idle.get(key)).expect("an answer").item.expect("a value").value;
+    assert_eq!(value(b"a"), "1");
 
     let admin_key = path(&cluster.layout.admins[0]);
     let set = |change: &str| processes.run(&["config", "set", change, "--admin-key", &admin_key]);
@@ -719,7 +719,7 @@ fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
         });
     }
     put("b", "last");
-    assert_eq!(value(b"b"), "1".into());
+    assert_eq!(value(b"b"), "1");
     let config = path(&cluster.layout.clients[0]);
     for name in ["first", "last"] {
         let verify =

@@ -536,7 +536,7 @@ impl Scenario {
 
     /// Waits until the replica votes and has executed everything.
     async fn wait_until_caught_up(&mut self) {
-        let last = self.client.put(b"last", b"value").await.expect("written").seq.0;
+        let last = self.client.put(b"last", b"value").await.expect("written").seq;
         let processes = &mut self.processes;
         until("the replica has caught up", async || {
             processes.require_alive(FAULTY).expect("the replica runs");

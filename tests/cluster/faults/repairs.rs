@@ -110,8 +110,7 @@ impl Scenario {
             if number == FIRST_LOGGED {
                 processes.expect(0, "config set batch_items=500 --admin-key keys/admin-0.key");
             }
-            let seq =
-                client.put(&number.to_be_bytes(), &value(number)).await.expect("written").seq.0;
+            let seq = client.put(&number.to_be_bytes(), &value(number)).await.expect("written").seq;
 
             // A replica that fell behind would fetch a state, and not log the value.
             for id in ALL {
@@ -176,7 +175,7 @@ impl Scenario {
 
     async fn assert_intact(&self) {
         for number in 0..VALUES {
-            let item = self.client.get(&number.to_be_bytes()).await.expect("a quorum runs").found;
+            let item = self.client.get(&number.to_be_bytes()).await.expect("a quorum runs").item;
             assert_eq!(*item.expect("the key exists").value, *value(number));
         }
         self.client.put(b"after", b"the repair").await.expect("written");

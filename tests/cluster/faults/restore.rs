@@ -2,7 +2,7 @@
 
 use crate::support::{
     Cluster, ReplicaProcesses, TEST_TIMEOUT, builder, connect, expect_exit, frequent_checkpoints,
-    pin_new_cluster, start_processes, status_of, until,
+    leased, pin_new_cluster, start_processes, status_of, until,
 };
 use quorate_client::{ClientBuilder, Edit, Error, KeyValueClient};
 use quorate_config::{ClusterFile, Layout, ports};
@@ -35,7 +35,7 @@ async fn write(client: &KeyValueClient, keys: std::ops::Range<u8>) -> u64 {
 
 async fn require_keys(client: &KeyValueClient, keys: std::ops::Range<u8>) {
     for key in keys {
-        let item = client.get(&[b'k', key]).await.expect("a quorum").found;
+        let item = client.get(&[b'k', key]).await.expect("a quorum").item;
         assert_eq!(item.map(|item| item.value.to_vec()), Some(vec![key]), "key {key}");
     }
 }
@@ -138,9 +138,9 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     }
     // On a slow machine, the short lease may expire early. Otherwise, only the new cluster can
     // delete this key.
-    let _ = writer.put_with_lease(b"short", b"", SHORT_LEASE).await;
+    let _ = writer.execute(leased(b"short", b"", SHORT_LEASE)).await;
     let revision =
-        writer.put_with_lease(b"long", b"", LONG_LEASE).await.expect("a quorum").revision;
+        writer.execute(leased(b"long", b"", LONG_LEASE)).await.expect("a quorum").0.revision;
     lose_quorum(&mut old);
 
     expect_exit(layout, 0, "snapshot verify a.snap --config config/client-0.toml");
@@ -198,7 +198,7 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     let reader = client(&layout.clients[0]).await;
     require_keys(&reader, 0..13).await;
     let past = reader.get_at(b"paid", revision).await;
-    assert!(matches!(past, Err(Error::Service(KvRefusal::Compacted))), "{past:?}");
+    assert!(matches!(past, Err(Error::Refused(KvRefusal::Compacted))), "{past:?}");
     expect_exit(
         &layout,
         4,
@@ -214,7 +214,7 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     let (_, _, keys) = reader.lease(LeaseOperation::Info(LONG_LEASE)).await.expect("a lease");
     assert_eq!(keys, ["long".into()]);
     until("the short lease expires", async || {
-        reader.get(b"short").await.expect("a quorum").found.is_none()
+        reader.get(b"short").await.expect("a quorum").item.is_none()
     })
     .await;
 
@@ -351,7 +351,7 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     old.expect(0, "snapshot save early.snap");
     old.expect(0, "ledger follow ledger --once");
     write(&writer, 10..12).await;
-    let (mistake, _) = writer.delete(&[b'k', 3]).await.expect("a quorum");
+    let mistake = writer.delete(&[b'k', 3]).await.expect("a quorum");
     old.expect(0, "client revoke client-1 --admin-key keys/admin-0.key");
     // More than a window, so the latest state is after the mistake.
     let revision = write(&writer, 12..50).await;
@@ -362,7 +362,7 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     }
 
     let options =
-        format!("--cluster config/cluster.toml --clients 1 --until-seq {}", mistake.seq.0 - 1);
+        format!("--cluster config/cluster.toml --clients 1 --until-seq {}", mistake.seq - 1);
     let refusal =
         expect_exit(layout, 2, &format!("snapshot restore --dir new late.snap {options}"));
     assert!(refusal.contains("cannot stop there"), "{refusal}");
@@ -395,7 +395,7 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     expect_exit(&layout, 4, "ledger verify late --require-from 1 --config config/client-0.toml");
     let reader = client(&layout.clients[0]).await;
     require_keys(&reader, 0..12).await;
-    assert!(reader.get(&[b'k', 12]).await.expect("a quorum").found.is_none());
+    assert!(reader.get(&[b'k', 12]).await.expect("a quorum").item.is_none());
     assert_eq!(reader.revision().await.expect("a quorum"), revision + 1_000_000_000);
 }
 
@@ -408,7 +408,7 @@ async fn last_disk_restores_its_archive_even_without_its_state() {
     let layout = &files.layout;
     let writer = files.client(0).await;
     write(&writer, 0..10).await;
-    let last = writer.delete(&[b'k', 3]).await.expect("a quorum").0.seq.0;
+    let last = writer.delete(&[b'k', 3]).await.expect("a quorum").seq;
     until("replica 1 has executed all writes", async || status_of(&old, 1).await.executed >= last)
         .await;
     old.terminate_all();
@@ -465,13 +465,13 @@ async fn proof_of_a_consent_outlasts_its_request_its_value_and_its_cluster() {
     let proposer = files.client(0).await;
     let propose = async |value: &str| {
         let edits = vec![Edit::put("deal/fee", value)];
-        proposer.request_change(edits).await.expect("an open request").request.number
+        proposer.request_change(edits).await.expect("an open request").number
     };
     let number = propose("120").await;
     // A replica that lags would refuse the new client.
     let seq = proposer.put("other", "").await.expect("a quorum").seq;
     for id in old.ids() {
-        until("a replica catches up", async || status_of(&old, id).await.executed >= seq.0).await;
+        until("a replica catches up", async || status_of(&old, id).await.executed >= seq).await;
     }
     let bolt = client(&files.layout.directory.join("app/config/app.toml")).await;
     bolt.approve(number).await.expect("executed");

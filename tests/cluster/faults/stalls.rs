@@ -57,7 +57,7 @@ async fn replica_catches_up_after_many_large_writes() {
         }
         let last = client.put(b"last", b"").await.expect("written");
         cluster.start_replica(3).await;
-        cluster.wait_until_executed(last.seq.0).await;
+        cluster.wait_until_executed(last.seq).await;
     }
 }
 
@@ -116,7 +116,7 @@ async fn write(client: &KeyValueClient, phase: &str) -> u64 {
     let mut last = 0;
     for number in 0..10 {
         let key = format!("{phase} {number}");
-        last = client.put(key.as_bytes(), phase.as_bytes()).await.expect("written").seq.0;
+        last = client.put(key.as_bytes(), phase.as_bytes()).await.expect("written").seq;
     }
     last
 }

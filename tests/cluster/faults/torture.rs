@@ -8,11 +8,10 @@ use crate::linearizability::{Action, Event, Judgement, judge};
 use crate::support::{
     Cluster, builder, frequent_checkpoints, start_processes, stored_states, until, within,
 };
-use quorate_client::{CasResult, Error, KeyValueClient};
+use quorate_client::{Error, Item, KeyValueClient};
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
-use quorate_kv::Item;
 use quorate_testkit::internal::{Processes, admin};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -133,7 +132,7 @@ impl Load {
         let keys: Vec<String> = self.histories.lock().expect("no panic").keys().cloned().collect();
         for key in &keys {
             let asked = self.now();
-            let found = value(reader.get(key.as_bytes()).await.expect("read").found);
+            let found = value(reader.get(key.as_bytes()).await.expect("read").item);
             let answered = Some(self.now());
             self.record(key.clone(), Event { action: Action::Get(Some(found)), asked, answered });
         }
@@ -175,7 +174,7 @@ impl Load {
 }
 
 fn value(found: Option<Item>) -> Option<Blob> {
-    found.map(|found| found.value)
+    found.map(|found| found.value[..].into())
 }
 
 /// Submits a random operation. Returns the operation and whether it was answered, or `None` if it
@@ -197,12 +196,17 @@ async fn submit_operation(
         5 | 6 => {
             let expected = seen.clone();
             let set = client.compare_and_set(key, expected.as_deref(), &new).await;
-            let is_done = set.as_ref().ok().map(|set| matches!(set, CasResult::Set(_)));
+            let is_done = set.as_ref().ok().map(|set| set.has_matched);
             (Action::CompareAndSet(expected, new, is_done), set.err())
         }
         _ => {
-            let got = client.get(key).await;
-            let found = got.as_ref().ok().map(|got| value(got.found.clone()));
+            // Rust's `get` reads at a revision, and the other clients read without one.
+            let got = if random.below(2) == 0 {
+                client.get(key).await.map(|got| value(got.item))
+            } else {
+                client.raw_get(key, None).await.map(|item| item.map(|item| item.value))
+            };
+            let found = got.as_ref().ok().cloned();
             if let Some(found) = &found {
                 seen.clone_from(found);
             }
@@ -270,7 +274,7 @@ async fn kill_and_restart(processes: &mut Processes, load: &Load, random: &mut R
 
 /// Waits until all replicas vote and have the same last number and the same stable checkpoint.
 async fn wait_until_equal(processes: &Processes, client: &KeyValueClient) {
-    let last = client.put(b"last", b"written").await.expect("written").seq.0;
+    let last = client.put(b"last", b"written").await.expect("written").seq;
     until("all replicas have the same state", async || {
         let statuses: Option<Vec<_>> = (0..4)
             .map(|id| tokio::task::block_in_place(|| admin::status(processes.admin(id))).ok())

@@ -19,7 +19,7 @@ async fn status_shows_when_backup_will_complain() {
         Cluster::start_with(builder(frequent_checkpoints()).set("view_change_timeout", "5s")).await;
     let client = cluster.client(0).await;
     let written = client.put(b"one", b"1").await.expect("written");
-    cluster.wait_until_executed(written.seq.0).await;
+    cluster.wait_until_executed(written.seq).await;
     let view = cluster.wait_until_idle().await;
     let id = |ahead: u64| usize::try_from((view + ahead) % 4).expect("few");
     cluster.stop_replica(id(2)).await;

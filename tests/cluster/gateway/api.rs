@@ -30,7 +30,7 @@ async fn start(behaviour: &str) -> (Cluster, Gateway) {
 }
 
 async fn connect(cluster: &Cluster, client: usize) -> Gateway {
-    let builder = cluster.client_builder(client).expect("a client");
+    let builder = cluster.client_builder(client as u32).expect("a client");
     let id = builder.directory().cluster();
     let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
     Gateway::new(client, id, GatewayOptions::default())
@@ -698,7 +698,8 @@ async fn http_request_succeeds_only_if_all_of_it_was_carried_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn address_for_other_hosts_requires_certificates() {
-    let (cluster, gateway) = start("client-denier").await;
+    let cluster = Cluster::builder().create().expect("the files");
+    let gateway = connect(&cluster, 0).await;
     let listener = TcpListener::bind("0.0.0.0:0").await.expect("a port");
     let refused = gateway.serve(listener, Security::NONE).await.expect_err("exposed");
     assert!(refused.to_string().contains("--tls-client-ca"), "{refused}");

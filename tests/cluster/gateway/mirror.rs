@@ -31,7 +31,7 @@ impl Served {
     }
 
     async fn with(cluster: &Cluster, client: usize, options: GatewayOptions) -> Served {
-        let builder = cluster.client_builder(client).expect("a client");
+        let builder = cluster.client_builder(client as u32).expect("a client");
         let id = builder.directory().cluster();
         let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
         let gateway = Gateway::new(client, id, options);

@@ -32,7 +32,7 @@ const LARGE_VALUE_BYTES: usize = 450_000;
 const MAX_FRAGMENT_BYTES: usize = 1 << 20;
 
 async fn connect(cluster: &Cluster, client: usize, mirror_bytes: usize) -> Gateway {
-    let builder = cluster.client_builder(client).expect("a client");
+    let builder = cluster.client_builder(client as u32).expect("a client");
     let id = builder.directory().cluster();
     let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
     Gateway::new(client, id, GatewayOptions { mirror_bytes, ..GatewayOptions::default() })

@@ -284,7 +284,6 @@ fn list_of_requests_does_not_chase_a_party_that_keeps_proposing() {
                         .request_change(vec![Edit::put(b"deal/a", b"")])
                         .await
                         .expect("an open request")
-                        .request
                         .number;
                     flooder.withdraw(number).await.expect("withdrawn");
                 }
@@ -292,7 +291,7 @@ fn list_of_requests_does_not_chase_a_party_that_keeps_proposing() {
         }
         let reader = cluster.client(1).await;
         while !flood.is_empty() {
-            let listed = reader.change_requests().await.expect("a list");
+            let listed = reader.raw_change_requests().await.expect("a list");
             assert!(listed.len() <= MAX_REQUESTS, "{} requests of one party", listed.len());
             while let Some(finished) = flood.try_join_next() {
                 finished.expect("the flood succeeds");

@@ -101,7 +101,7 @@ struct Truth {
 /// Writes a value of this size, and returns the state that all replicas then have.
 async fn write(cluster: &Cluster, bytes: usize) -> Truth {
     let written = cluster.client(1).await.put("a", vec![7; bytes]).await.expect("written");
-    cluster.wait_until_executed(written.seq.0).await;
+    cluster.wait_until_executed(written.seq).await;
     let status = cluster.node(0).status();
     Truth {
         revision: written.revision,

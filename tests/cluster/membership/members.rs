@@ -4,17 +4,17 @@ use crate::support::{
     Cluster, POLL_INTERVAL, TEST_TIMEOUT, connect, frequent_checkpoints, until, within,
 };
 use quorate_client::internal::ClientConfig;
-use quorate_client::{Action, Client, ClientBuilder, KeyValueClient, Receipt};
+use quorate_client::{Action, Client, ClientBuilder, Error, KeyValueClient};
 use quorate_config as config;
 use quorate_config::keys;
 use quorate_core::name::Name;
 use quorate_core::types::{ReplicaId, Timestamp};
-use quorate_core::wire::Blob;
 use quorate_message::{
     AdminVerdict, Change, ChangeProposal, ClientChange, Command, CommandRefusal, Overview,
     Parameters, ProposalId, ProposalStatus, ReplicaRef, ReplicaRequest, Response, SignedProposal,
 };
 use quorate_node::{NodeBuilder, NodeError};
+use quorate_receipt::Receipt;
 use quorate_state::{KeyRange, Owner};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -150,7 +150,7 @@ async fn put_with_receipt(client: &KeyValueClient, key: &[u8]) -> Receipt {
     let put =
         client.txn().then(Action::put(key, b"day")).commit_with_receipt().await.expect("ordered");
     assert!(put.result.expect("written").has_matched);
-    put.receipt.expect("a receipt")
+    Receipt::from_bytes(&put.receipt.expect("a receipt")).expect("a receipt")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -206,8 +206,8 @@ async fn all_replicas_are_replaced_while_clients_write() {
     assert!(count > 0);
     for number in 0..count {
         let found = late.get(format!("k{number}").as_bytes()).await.expect("an answer");
-        let value = found.found.map(|found| found.value);
-        assert_eq!(value, Some(Blob::from("v")), "write {number} is lost");
+        let value = found.item.map(|found| found.value);
+        assert_eq!(value, Some("v".into()), "write {number} is lost");
     }
     let late_receipt = put_with_receipt(&late, b"last").await;
     for genesis in [file.genesis().checked().expect("valid"), file.verified().expect("valid")] {
@@ -251,7 +251,7 @@ async fn cluster_grows_to_seven_and_shrinks_with_other_parameters() {
         client.put(format!("k{number}").as_bytes(), b"v").await.expect("written");
     }
     let found = client.get(b"b").await.expect("an answer");
-    assert_eq!(found.found.map(|found| found.value), Some(Blob::from("2")));
+    assert_eq!(found.item.map(|found| found.value), Some("2".into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -302,7 +302,8 @@ async fn outsider_cannot_fake_a_revocation() {
     until("all addresses have refused the client", async || {
         let error = client.get(b"key").await.expect_err("no replica runs");
         assert!(error.is_outage(), "{error}");
-        format!("{error:?}").matches("refused by the peer").count() == 4
+        let Error::NoQuorum { missing } = error else { return false };
+        format!("{missing:?}").matches("refused by the peer").count() == 4
     })
     .await;
 }

@@ -3,10 +3,10 @@
 use super::releases::binaries::{Directory, Release::Current};
 use crate::support::{ReplicaProcesses, status_of, until};
 use quorate_admin::governance::{AdminKey, overview};
-use quorate_client::{Error, KeyValueClient, KvRefusal};
+use quorate_client::{Error, KeyValueClient};
 use quorate_config::{ClusterFile, Layout};
 use quorate_core::types::{Digest, Span, Timestamp};
-use quorate_kv::KvOperation;
+use quorate_kv::{KvOperation, KvRefusal};
 use quorate_message::{
     AdminVerdict, Change, ChangeProposal, Command, ProposalId, ProposalStatus, Response,
     SignedProposal,
@@ -47,7 +47,7 @@ async fn send_all_three(acme: &KeyValueClient, layout: &Layout) {
     let call = KvOperation::Call { prefix: "acme/".into(), input: "input".into(), code: None };
     for operation in [KvOperation::Upload("module".into()), call] {
         let refusal = acme.execute(operation).await.expect_err("there are no programs");
-        assert!(matches!(refusal, Error::Service(KvRefusal::Program(_))), "{refusal}");
+        assert!(matches!(refusal, Error::Refused(KvRefusal::Program(_))), "{refusal}");
     }
     let blocked = ProposalStatus::Blocked(PolicyRefusal::NoModule.into());
     assert_eq!(propose_program(acme, layout, None, 3).await, blocked);
@@ -63,7 +63,7 @@ async fn pass_checkpoint(processes: &ReplicaProcesses, acme: &KeyValueClient) {
             acme.put("acme/key", "value").await.expect("written");
             let status = status_of(processes, id).await;
             assert_eq!(status.diverged_at, None);
-            status.is_voting() && status.stable >= written.seq.0
+            status.is_voting() && status.stable >= written.seq
         })
         .await;
     }

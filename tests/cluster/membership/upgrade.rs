@@ -3,8 +3,8 @@
 
 use super::releases::binaries::{Directory, Release::Current};
 use crate::support::{ReplicaProcesses, status_of, until};
-use quorate_client::{Error, KeyValueClient};
-use quorate_kv::{ChangeCause, Edit, HistoryQuery, KvOperation, KvOutcome, RecordedChange};
+use quorate_client::{Edit, Error, KeyValueClient};
+use quorate_kv::{ChangeCause, HistoryQuery, KvOperation, KvOutcome, RecordedChange};
 use quorate_message::node_status::NodeStatus;
 
 pub const SWITCH: &str = "config set protocol_version=4";
@@ -68,7 +68,7 @@ impl Trial {
     /// Restarts all replicas after a checkpoint that has all writes so far.
     async fn restart(&mut self) {
         let written = self.client.put("load", "value").await.expect("written");
-        self.write_until("a checkpoint", |status| status.stable >= written.seq.0).await;
+        self.write_until("a checkpoint", |status| status.stable >= written.seq).await;
         self.processes.terminate_all();
         for id in self.processes.ids() {
             self.processes.start(id).expect("the replica starts");
@@ -104,8 +104,7 @@ async fn time_and_consent_are_on_record_from_the_switch_on() {
     trial.directory.govern(Current, "policy set deals/ consent --parties acme,bolt").await;
     let acme = trial.directory.client("acme").await;
     let bolt = trial.directory.client("bolt").await;
-    let propose =
-        async |edit| acme.request_change(vec![edit]).await.expect("proposed").request.number;
+    let propose = async |edit| acme.request_change(vec![edit]).await.expect("proposed").number;
 
     acme.put("acme/key", "before").await.expect("written");
     bolt.approve(propose(Edit::put("deals/fee", "100")).await).await.expect("approved");

@@ -5,8 +5,8 @@ use crate::support::{
     replica_processes, start_processes, status_of, until, within,
 };
 use quorate_client::internal::{Pace, save_snapshot};
-use quorate_client::{Client, KeyValueClient, Ledger, LedgerError, LedgerEvent, Seq};
-use quorate_core::types::{Epoch, ReplicaId};
+use quorate_client::{Client, KeyValueClient, Ledger, LedgerError, LedgerEvent};
+use quorate_core::types::{Epoch, ReplicaId, Seq};
 use quorate_kv::KeyValue;
 use quorate_ledger::{LedgerAudit, LedgerRecord};
 use quorate_message::{LedgerResponse, Parameters, ToClient};
@@ -54,7 +54,7 @@ fn segments(cluster: &Cluster, id: usize) -> Vec<PathBuf> {
 async fn write(client: &KeyValueClient, batches: u32) -> Seq {
     let mut last = Seq(0);
     for number in 0..batches {
-        last = client.put(&number.to_be_bytes(), b"value").await.expect("written").seq;
+        last = Seq(client.put(&number.to_be_bytes(), b"value").await.expect("written").seq);
     }
     last
 }
@@ -263,15 +263,17 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
     // A consumer continues after its own position, first from the directory.
     let written = writer.put(b"newest", b"1").await.expect("written");
     let client = connect(&cluster, 0).await;
-    let mut ledger = Ledger::open(&client, &directory).expect("a ledger").after(Seq(5));
+    let mut ledger = Ledger::open(&client, &directory).expect("a ledger").after(5);
     let events = read_to_present(&mut ledger).await.expect("no gap");
-    for (expected, event) in (6..).map(Seq).zip(&events) {
+    for (expected, event) in (6..).zip(&events) {
         let LedgerEvent::Batch { seq, operations, .. } = event else { panic!("{event:?}") };
-        let mut writes = operations.iter().flat_map(|operation| &operation.writes);
-        let is_newest = writes.any(|write| write.key.ends_with(b"newest"));
+        let mut events = operations.iter().flat_map(|operation| operation.events());
+        let is_newest = events.any(|event| {
+            event.key == "newest" && event.writer.is_some_and(|name| name == "client-1")
+        });
         assert_eq!((*seq, is_newest), (expected, expected == written.seq));
     }
-    assert!(events.len() as u64 + 5 >= written.seq.0);
+    assert!(events.len() as u64 + 5 >= written.seq);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -328,11 +330,11 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
     // A consumer with a position notices the gap, although its directory is new.
     let client = connect(&cluster, 0).await;
     let new = cluster.layout.directory.join("new");
-    let consumer = || Ledger::open(&client, &new).expect("a directory").after(Seq(2));
+    let consumer = || Ledger::open(&client, &new).expect("a directory").after(2);
     let refused = read_to_present(&mut consumer()).await;
-    assert!(matches!(refused, Err(LedgerError::Gap { after: Seq(2) })), "{refused:?}");
+    assert!(matches!(refused, Err(LedgerError::Gap { after: 2 })), "{refused:?}");
     let events = read_to_present(&mut consumer().allow_gaps(true)).await.expect("allowed");
-    assert!(matches!(events[0], LedgerEvent::Gap { after: Seq(2), .. }), "{events:?}");
+    assert!(matches!(events[0], LedgerEvent::Gap { after: 2, .. }), "{events:?}");
 
     // LG-5: during an outage, the silent replicas may still have the batch.
     pass_checkpoint(&processes).await;
@@ -360,7 +362,7 @@ async fn stream_ends_before_the_batch_that_takes_its_right() {
     let mut ledger =
         Ledger::open(&client, cluster.layout.directory.join("ledger")).expect("a directory");
     let last = write(&writer, 12).await;
-    while ledger.reached() < last {
+    while ledger.reached() < last.0 {
         within("a batch", ledger.next()).await.expect("it may read all keys");
     }
     run(&processes, 0, &format!("client rights client-1 --allow r:public/ {ADMIN}"));
@@ -368,11 +370,7 @@ async fn stream_ends_before_the_batch_that_takes_its_right() {
     let error = loop {
         match within("the end of the stream", ledger.next()).await {
             Ok(Some(LedgerEvent::Batch { operations, .. })) => {
-                assert!(
-                    operations
-                        .iter()
-                        .all(|operation| operation.change.is_none() && operation.writes.is_empty())
-                );
+                assert!(operations.iter().all(|operation| !operation.has_effect()));
             }
             other => break other.expect_err("the stream has no end and no gap"),
         }

@@ -237,7 +237,7 @@ async fn too_many_lost_keys_are_no_reason_to_wait_and_the_old_disks_still_work()
     let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let client = cluster.client(1).await;
     let written = client.put(b"key", b"value").await.expect("written");
-    cluster.wait_until_executed(written.seq.0).await;
+    cluster.wait_until_executed(written.seq).await;
     start_without_data(&mut cluster, &[1, 2, 3], "empty").await;
     let status = wait_for_status(&cluster.layout, |status| has_cause(status, "keys_lost")).await;
     assert_eq!(status["health"], "no_quorum");
@@ -250,7 +250,7 @@ async fn too_many_lost_keys_are_no_reason_to_wait_and_the_old_disks_still_work()
         cluster.start_node(id, node).await;
     }
     wait_for_status(&cluster.layout, |status| status["available"] == true).await;
-    assert!(client.get(b"key").await.expect("an answer").found.is_some());
+    assert!(client.get(b"key").await.expect("an answer").item.is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -284,7 +284,7 @@ async fn replica_that_lies_to_clients_is_named() {
     let client = connect(cluster.client_builder(0).expect("a client")).await;
     until("the library names the liar, and no other replica", async || {
         client.put("key", "value").await.expect("written");
-        client.wrong_answers().await.into_keys().eq([2])
+        client.wrong_answers().await.into_keys().eq(["replica-2"])
     })
     .await;
     for arguments in [&["put", "key", "value"][..], &["get", "key"]] {

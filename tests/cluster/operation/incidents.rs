@@ -20,7 +20,7 @@ fn dismiss(cluster: &Cluster, holder: usize, what: &str, code: i32) -> String {
 
 async fn write_until_checkpoint(cluster: &Cluster, id: usize) {
     let client = cluster.client(1).await;
-    let first = client.put(b"key", b"value").await.expect("written").seq.0;
+    let first = client.put(b"key", b"value").await.expect("written").seq;
     until("a stable checkpoint", async || {
         client.put(b"key", b"value").await.expect("written");
         let status = cluster.node(id).status();

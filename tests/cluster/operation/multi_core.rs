@@ -17,7 +17,7 @@ async fn caller_runtime_serves_many_requests_at_once() {
             tokio::spawn(async move {
                 let key = format!("{round} {caller}");
                 client.put(key.as_bytes(), b"value").await.expect("written");
-                client.get(key.as_bytes()).await.expect("read").found.is_some()
+                client.get(key.as_bytes()).await.expect("read").item.is_some()
             })
         });
         for task in tasks.collect::<Vec<_>>() {
@@ -40,7 +40,7 @@ async fn nodes_on_caller_runtime_restart_during_writes() {
             for number in 0..10 {
                 let key = format!("{round} {id} {number}");
                 let written = client.put(key.as_bytes(), key.as_bytes()).await.expect("written");
-                last = written.seq.0;
+                last = written.seq;
             }
             start_replica(&mut cluster, id).await;
             let has_caught_up = |status: &NodeStatus| status.is_voting() && status.executed >= last;
@@ -53,7 +53,7 @@ async fn nodes_on_caller_runtime_restart_during_writes() {
     for id in 0..4 {
         start_replica(&mut cluster, id).await;
     }
-    let got = client.get(b"1 3 9").await.expect("read").found;
+    let got = client.get(b"1 3 9").await.expect("read").item;
     assert_eq!(got.map(|found| found.value), Some("1 3 9".into()));
     cluster.wait_until_executed(last).await;
     assert!((0..4).all(|id| cluster.node(id).status().evidence.is_empty()));

@@ -6,17 +6,66 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 #[tokio::test]
 async fn liar_is_outvoted_and_named() -> TestResult {
-    let cluster = Cluster::builder().byzantine(2, "client-liar").start().await?;
-    let client = cluster.key_value().await?;
-    client.put("price", "42").await?;
+    let mut cluster = Cluster::builder().parties(["acme", "bolt", "cora", "dune"]).start().await?;
+    let client = cluster.party("acme").await?;
+    cluster.corrupt(cluster.replica_of("cora")?, "client-liar").await?;
 
-    // Three answers are enough for the client, so it may miss the lie. Then we read again.
+    // Three answers are enough for the client, so it may miss the lie. Then we write again.
     while client.wrong_answers().await.is_empty() {
-        let item = client.get("price").await?.found.expect("it was written");
-        assert_eq!(item.value, "42".into());
+        client.put("acme/price", "42").await?;
     }
-    assert_eq!(Vec::from_iter(client.wrong_answers().await.into_keys()), [2]);
+    assert_eq!(Vec::from_iter(client.wrong_answers().await.into_keys()), ["cora"]);
+    assert!(client.get("acme/price").await?.item.is_some_and(|item| item.value == "42"));
     Ok(cluster.shutdown().await?)
+}
+
+use quorate_client::{Action, Compare, Error, Item, KeyValueClient, Written};
+use std::time::Duration;
+
+async fn price_paid(
+    order: impl AsyncFn(&KeyValueClient, &Item) -> Result<Written, Error>,
+) -> Result<Option<String>, Box<dyn std::error::Error>> {
+    let builder = Cluster::builder().parties(["acme", "bolt", "cora", "dune"]);
+    // On a busy machine, the others might otherwise replace the primary for being slow.
+    let mut cluster = builder.set("view_change_timeout", "20s").start().await?;
+    let hostile = cluster.replica_of("dune")?;
+    cluster.corrupt(hostile, "front-runner").await?;
+    let acme = cluster.party("acme").await?;
+    let dune = cluster.party("dune").await?;
+
+    // It counts as a deviation only if dune has really overtaken acme, so we repeat until it has.
+    loop {
+        dune.put("dune/price", "10").await?;
+        let seen = acme.get("dune/price").await?.item.expect("a price");
+        let raise = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            dune.put("dune/price", "99").await
+        };
+        let (ordered, raised) = tokio::try_join!(order(&acme, &seen), raise)?;
+        if cluster.deviations(hostile) > 0 && raised.seq < ordered.seq {
+            let price = acme.get_at("dune/price", ordered.revision).await?.item.expect("a price");
+            cluster.shutdown().await?;
+            return Ok(ordered.has_matched.then_some(price.text()?.to_owned()));
+        }
+    }
+}
+
+#[tokio::test]
+async fn plain_order_is_overcharged() -> TestResult {
+    let paid = price_paid(async |acme, _| acme.put("acme/order", "1 crate").await).await?;
+    assert_eq!(paid.as_deref(), Some("99"));
+    Ok(())
+}
+
+async fn order_at(acme: &KeyValueClient, price: &Item) -> Result<Written, Error> {
+    let is_unchanged = Compare::modified(&price.key, price.modified);
+    acme.txn().when(is_unchanged).then(Action::put("acme/order", "1 crate")).commit().await
+}
+
+#[tokio::test]
+async fn conditional_order_is_never_overcharged() -> TestResult {
+    assert_eq!(price_paid(order_at).await?, None);
+    Ok(())
 }
 
 #[tokio::test]
@@ -29,6 +78,27 @@ async fn checkpoint_becomes_stable_beside_a_liar() -> TestResult {
         client.put("price", price.to_string()).await?;
     }
     cluster.wait_for(1, |status| status.stable >= 8).await?;
+    Ok(cluster.shutdown().await?)
+}
+
+#[tokio::test]
+async fn price_survives_one_fault_after_another() -> TestResult {
+    let mut cluster = Cluster::builder().start().await?;
+    let client = cluster.key_value().await?;
+
+    cluster.corrupt(2, "double-voter").await?;
+    while cluster.deviations(2) == 0 {
+        client.put("price", "41").await?;
+    }
+    cluster.make_honest(2)?;
+
+    cluster.pause(1)?;
+    client.put("price", "42").await?;
+    cluster.resume(1)?;
+
+    cluster.kill(3).await?;
+    assert!(client.get("price").await?.item.is_some_and(|item| item.value == "42"));
+    cluster.start(3).await?;
     Ok(cluster.shutdown().await?)
 }
 
@@ -54,7 +124,7 @@ async fn ignored_replica_learns_from_the_others() -> TestResult {
 
     let written = cluster.key_value().await?.put("price", "42").await?;
 
-    cluster.wait_for(3, |status| status.executed >= written.seq.0).await?;
+    cluster.wait_for(3, |status| status.executed >= written.seq).await?;
     Ok(cluster.shutdown().await?)
 }
 
@@ -87,48 +157,41 @@ async fn conflicting_commits_prove_their_signer_faulty() -> TestResult {
     Ok(cluster.shutdown().await?)
 }
 
-use quorate_testkit::unstable::{ByzantineReplica, ClientId, Instant, OutboundReply};
+use quorate_testkit::unstable::{ByzantineReplica, ClientId, ClientRequest, OutboundReply};
 use quorate_testkit::unstable::{ReplyOutcome, Span, ToClient};
-use std::collections::VecDeque;
 
-#[derive(Default)]
-struct SlowLiar {
-    delayed: VecDeque<(Instant, ReplicaId, PeerMessage)>,
-}
+/// The first call of `key_value` connects client 0, the second one client 1, and so on.
+const VICTIM: ClientId = ClientId(0);
+
+struct SlowLiar;
 
 impl Behaviour for SlowLiar {
-    fn on_reply(&mut self, Outbound { to, mut message, .. }: OutboundReply) -> Vec<ToClient> {
-        // The first call of `key_value` connects client 0, the second one client 1, and so on.
-        if let (ClientId(0), ToClient::Reply(reply)) = (to, &mut message) {
-            reply.outcome = ReplyOutcome::Executed("nonsense".into());
+    fn on_request(
+        &mut self,
+        replica: &mut ByzantineReplica,
+        request: ClientRequest,
+    ) -> Vec<ClientRequest> {
+        if request.body().client != VICTIM {
+            return vec![request];
         }
-        vec![message]
-    }
-
-    fn on_send(&mut self, Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
-        self.delayed.push_back((sender.now.plus(Span::milliseconds(20)), to, message));
+        replica.handle_later(Span::milliseconds(200), request);
         vec![]
     }
 
-    fn next(&self) -> Option<Instant> {
-        self.delayed.front().map(|(due, ..)| *due)
-    }
-
-    fn on_time(&mut self, _: &mut ByzantineReplica, now: Instant) -> Vec<(ReplicaId, PeerMessage)> {
-        let count = self.delayed.partition_point(|(due, ..)| *due <= now);
-        self.delayed.drain(..count).map(|(_, to, message)| (to, message)).collect()
+    fn on_reply(&mut self, Outbound { to, mut message, .. }: OutboundReply) -> Vec<ToClient> {
+        if let (VICTIM, ToClient::Reply(reply)) = (to, &mut message) {
+            reply.outcome = ReplyOutcome::Executed("nonsense".into());
+        }
+        vec![message]
     }
 }
 
 #[tokio::test]
 async fn write_survives_a_slow_and_lying_primary() -> TestResult {
-    let cluster = Cluster::builder().behaviour(0, || Box::new(SlowLiar::default())).start().await?;
+    let cluster = Cluster::builder().behaviour(0, || Box::new(SlowLiar)).start().await?;
     cluster.key_value().await?.put("price", "42").await?;
     Ok(cluster.shutdown().await?)
 }
-
-use quorate_client::{Error, KeyValueClient};
-use std::time::Duration;
 
 #[tokio::test]
 async fn outcome_of_a_write_in_a_partition_is_unknown() -> TestResult {
@@ -158,8 +221,8 @@ async fn fee_changes_only_by_consent() -> TestResult {
 
     assert!(acme.put("contracts/fee", "0").await.is_err());
 
-    let proposed = acme.request_change(vec![Edit::put("contracts/fee", "120")]).await?;
-    let approved = bolt.approve(proposed.request.number).await?;
-    assert!(approved.executed_at().is_some());
+    let proposed = acme.request_change([Edit::put("contracts/fee", "120")]).await?;
+    let approved = bolt.approve(proposed.number).await?;
+    assert!(approved.executed_at.is_some());
     Ok(cluster.shutdown().await?)
 }

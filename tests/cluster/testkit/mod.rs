@@ -1,5 +1,6 @@
 //! The testkit, as its users meet it.
 
+mod faults;
 mod guide;
 mod network;
 mod parties;

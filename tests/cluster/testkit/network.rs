@@ -36,10 +36,10 @@ async fn partition_separates_only_those_that_it_names() -> TestResult {
     let written = client.put("price", "42").await?;
     assert!(stranded.get("price").await.is_err());
     cluster.catch_up().await?;
-    assert!(cluster.status(3).expect("it runs").executed < written.seq.0);
+    assert!(cluster.status(3).expect("it runs").executed < written.seq);
 
     cluster.network().all().heal();
     cluster.catch_up().await?;
-    assert!(cluster.status(3).expect("it runs").executed >= written.seq.0);
+    assert!(cluster.status(3).expect("it runs").executed >= written.seq);
     Ok(cluster.shutdown().await?)
 }

@@ -2,9 +2,9 @@
 
 use super::TestResult;
 use crate::support::{expect_exit, within};
-use quorate_byzantine::{BehaviourKind, Trigger, behaviours};
+use quorate_byzantine::{BehaviourKind, Trigger, all_behaviours};
 use quorate_client::internal::ClientConfig;
-use quorate_client::{ClientBuilder, KeyValueClient, ReadMode};
+use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_message::Parameters;
 use quorate_testkit::internal::list_behaviours;
 use quorate_testkit::{Cluster, Site};
@@ -40,7 +40,7 @@ occurs, the replica is a correct one. A test that ends before that fails.
 /// `scripts/cluster.sh` relies on this.
 #[test]
 fn description_tells_whether_a_behaviour_needs_the_primary() {
-    for BehaviourKind { about, trigger, .. } in behaviours() {
+    for BehaviourKind { about, trigger, .. } in all_behaviours() {
         let says_so = about.starts_with("as primary,") || about.starts_with("as new primary,");
         assert_eq!(says_so, trigger.needs_primary(), "{about}");
     }
@@ -49,7 +49,7 @@ fn description_tells_whether_a_behaviour_needs_the_primary() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn each_behaviour_deviates_on_its_trigger() -> TestResult {
-    for kind in behaviours() {
+    for kind in all_behaviours() {
         let began = std::time::Instant::now();
         within(kind.name, follow_advice(kind)).await?;
         println!("{}: {:?}", kind.name, began.elapsed());
@@ -63,7 +63,10 @@ async fn follow_advice(BehaviourKind { name, trigger, .. }: BehaviourKind) -> Te
         _ if trigger.needs_primary() => 0,
         _ => 2,
     };
-    let builder = Cluster::builder().byzantine(id, name).controlled_network();
+    let mut builder = Cluster::builder().byzantine(id, name).controlled_network();
+    if trigger == Trigger::Race {
+        builder = builder.parties(["acme", "bolt", "cora", "dune"]);
+    }
     // Only a stopped primary is replaced, however slow the machine is.
     let builder = builder.set("view_change_timeout", "20s");
     let builder = builder.set("checkpoint_interval", CHECKPOINT_INTERVAL).set("window", WINDOW);
@@ -76,6 +79,12 @@ async fn follow_advice(BehaviourKind { name, trigger, .. }: BehaviourKind) -> Te
             cluster.stop(0).await?;
         }
         Trigger::ForwardedRequest => cluster.network().between([Site::Client(0)], [0]).partition(),
+        Trigger::Race => {
+            let own = cluster.party("acme").await?;
+            while cluster.deviations(id) == 0 {
+                tokio::try_join!(client.put("early", ""), own.put("acme/late", ""))?;
+            }
+        }
         Trigger::StateTransfer => {
             while cluster.deviations(id) == 0 {
                 cluster.stop(1).await?;
@@ -109,8 +118,9 @@ async fn follow_advice(BehaviourKind { name, trigger, .. }: BehaviourKind) -> Te
 
 async fn send_requests(client: &KeyValueClient, trigger: Trigger) -> TestResult {
     match trigger {
-        Trigger::AnyMessage | Trigger::StateTransfer | Trigger::EpochChange => {}
-        Trigger::Write
+        Trigger::Race | Trigger::StateTransfer | Trigger::EpochChange => {}
+        Trigger::AnyMessage
+        | Trigger::Write
         | Trigger::Prepare
         | Trigger::Reply
         | Trigger::ProposalForFirstClient
@@ -130,9 +140,8 @@ async fn send_requests(client: &KeyValueClient, trigger: Trigger) -> TestResult 
             // The first one always makes progress, so the reads must not fit into a single one.
             let reads = 2 * Parameters::default().bundle_operations;
             loop {
-                let read = |client: KeyValueClient| async move {
-                    client.get_as("large", ReadMode::Ordered).await
-                };
+                let read =
+                    |client: KeyValueClient| async move { client.get_ordered("large").await };
                 JoinSet::from_iter((0..reads).map(|_| read(client.clone()))).join_all().await;
             }
         }

@@ -2,7 +2,7 @@
 
 use super::TestResult;
 use quorate_client::TypedClient;
-use quorate_service::{Context, Data, Service, Snapshot};
+use quorate_service::{Caller, Context, Data, Service, Snapshot};
 use quorate_testkit::internal::{WitnessAt, find_divergence};
 use quorate_testkit::{Cluster, ClusterError, Finding};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ struct Flawed {
     has_failed: AtomicBool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Operation {
     Diverge,
     Overwrite,
@@ -23,6 +23,9 @@ enum Operation {
 }
 
 impl Service for Flawed {
+    const NAME: &str = "flawed";
+    const VERSION: &str = "1";
+
     type Operation = Operation;
     type Output = ();
     type Error = ();
@@ -40,7 +43,7 @@ impl Service for Flawed {
         Ok(())
     }
 
-    fn query(&self, _: u32, (): (), _: &Snapshot) {}
+    fn query(&self, _: &Caller, (): (), _: &Snapshot) {}
 }
 
 fn flawed() -> quorate_testkit::ClusterBuilder {
@@ -118,7 +121,10 @@ async fn divergence_is_found_long_after_a_state_transfer_has_repaired_it() -> Te
 async fn crash_that_clients_do_not_notice_is_found() -> TestResult {
     let cluster = flawed().allow_divergence().start().await?;
     execute(&cluster, Operation::Panic).await?;
-    assert!(matches!(only_finding(cluster).await, Finding::Crashed { .. }));
+    let Finding::Crashed { cause, .. } = only_finding(cluster).await else { panic!("no crash") };
+    let report = "the service flawed 1 panicked (the test's service panics on purpose) on a request \
+                  of client 0 (admin-0): the operation Panic. This is a bug in the service";
+    assert!(cause.starts_with(report), "{cause}");
     Ok(())
 }
 
@@ -151,7 +157,7 @@ async fn status_shows_each_write_once_it_is_executed() -> TestResult {
         let written = client.put("price", "42").await?;
         cluster.catch_up().await?;
         for id in 0..4 {
-            assert!(cluster.status(id).expect("it runs").executed >= written.seq.0);
+            assert!(cluster.status(id).expect("it runs").executed >= written.seq);
         }
     }
     Ok(cluster.shutdown().await?)

@@ -10,11 +10,13 @@ use indicatif::ProgressBar;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorate_client::internal::{ReplicaMetrics, probe};
-use quorate_client::{Client, Ledger, LedgerError, LedgerEvent, Seq};
+use quorate_client::{Client, Ledger, LedgerError, LedgerEvent};
+use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_state::RawService;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 use std::time::{Duration, Instant};
 
 /// Pause between two attempts during an outage.
@@ -101,7 +103,7 @@ impl Follow {
                     Ok(())
                 },
             };
-            followed.and(ledger.sync().map_err(Failure::from)).map(|()| ledger.reached())
+            followed.and(ledger.sync().map_err(Failure::from)).map(|()| Seq(ledger.reached()))
         })?;
         let text = format!("The ledger in {directory} reaches batch {seq}.\n");
         globals.output().print(&text, &FollowJson { seq, gaps })
@@ -143,7 +145,10 @@ impl Follow {
             match ledger.next().await {
                 Ok(None) => return Ok(()),
                 Ok(Some(LedgerEvent::Batch { seq, time, .. })) => {
-                    metrics.seq.set(seq.0.cast_signed());
+                    let time = Timestamp(
+                        Span::from(time.duration_since(UNIX_EPOCH).unwrap_or_default()).0,
+                    );
+                    metrics.seq.set(seq.cast_signed());
                     metrics.time.set(seconds(time));
                     let doing = if ledger.is_online() { "saved" } else { "verified" };
                     bar.set_message(format!("{doing} batch {seq}{end}"));
@@ -158,8 +163,9 @@ impl Follow {
                     }
                 }
                 Ok(Some(LedgerEvent::Gap { after, seq })) => {
-                    gaps.push(Gap { after, seq });
-                    bar.suspend(|| report_gap(after, seq, ledger.lacks_base()));
+                    let gap = Gap { after: Seq(after), seq: Seq(seq) };
+                    bar.suspend(|| report_gap(gap.after, gap.seq, ledger.lacks_base()));
+                    gaps.push(gap);
                 }
                 Ok(Some(_)) => {}
                 Err(error) if error.is_outage() && !self.once => {

@@ -5,7 +5,8 @@ use crate::audit::offline::RestoredArgs;
 use crate::globals::Globals;
 use clap::Args;
 use quorate_admin::audit::Requirements;
-use quorate_client::verify::{ClusterId, kept_by_restore};
+use quorate_client::verify::kept_by_restore;
+use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Seq, Span};
 
 #[derive(Args)]

@@ -8,9 +8,9 @@ use crate::{Exit, Failure};
 use clap::Args;
 use quorate_admin::health::{Checkup, HealthVerdict, Observer};
 use quorate_admin::store_output::ListedRequest;
-use quorate_client::{ChangeRequest, Client, KeyValueClient, RequestStatus};
+use quorate_client::{Client, KeyValueClient};
 use quorate_core::types::Span;
-use quorate_kv::KvOperation;
+use quorate_kv::{ChangeRequest, KvOperation, RequestStatus};
 use quorate_message::node_status::MAX_REQUEST_WAIT;
 use serde::Serialize;
 use std::time::Duration;
@@ -105,7 +105,8 @@ impl ShowStatus {
 /// so a failure to list them does not fail the command.
 async fn open_change_requests(client: &Client, timeout: Duration) -> Vec<ChangeRequest> {
     let store = KeyValueClient::new(client.clone());
-    let Ok(Ok(mut requests)) = tokio::time::timeout(timeout, store.change_requests()).await else {
+    let Ok(Ok(mut requests)) = tokio::time::timeout(timeout, store.raw_change_requests()).await
+    else {
         return Vec::new();
     };
     requests.retain(|request| request.status == RequestStatus::Open);

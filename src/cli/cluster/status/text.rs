@@ -3,7 +3,7 @@
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::health::{Checkup, Health, Replicas, Row, rounded_span};
 use quorate_admin::store_output::{describe_awaited, display_bytes, quote_truncated};
-use quorate_client::ChangeRequest;
+use quorate_kv::ChangeRequest;
 
 const MAX_COLUMNS: usize = 100;
 
@@ -165,6 +165,10 @@ fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
     } else {
         format!("{} (requested)", status.view)
     };
+    let version = match &status.service_version {
+        Some(own) => format!("{own} (Quorate {})", status.version),
+        None => status.version.clone(),
+    };
     vec![
         replicas.name(row.id),
         state,
@@ -175,7 +179,7 @@ fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
         row.verified.as_ref().map_or_else(|_| "INVALID".to_owned(), u64::to_string),
         row.clock.map_or_else(none, |clock| format!("{:+.1}s", (clock.ms / 100) as f64 / 10.0)),
         status.sync_ms.map_or_else(none, |ms| rounded_span(ms).to_string()),
-        display_bytes(status.version.as_bytes()),
+        display_bytes(version.as_bytes()),
     ]
 }
 

@@ -1,7 +1,7 @@
 //! The plan and the result of an import, as text and as JSON.
 
 use quorate_admin::store_output::KeyJson;
-use quorate_client::Blob;
+use quorate_core::wire::Blob;
 use quorate_gateway::import::{
     ImportProblem, ImportSummary, KeyDifference, Plan, StoreComparison, counted,
 };

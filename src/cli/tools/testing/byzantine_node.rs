@@ -6,7 +6,9 @@ use crate::serve::replica::ServeArgs;
 use clap::Args;
 use quorate_byzantine::find_behaviour;
 use quorate_node::internal::ReplicaConfig;
-use quorate_testkit::internal::{ByzantineInterceptor, ListedBehaviour, list_behaviours};
+use quorate_testkit::internal::{
+    Attack, ByzantineInterceptor, Faults, ListedBehaviour, list_behaviours,
+};
 use serde::Serialize;
 use std::fmt;
 use std::sync::Arc;
@@ -38,8 +40,10 @@ impl ByzantineNode {
         let role = find_behaviour(name).map_err(Failure::usage)?;
         let config = ReplicaConfig::load(globals.config_path()?)?;
         let keys = config.keys()?;
+        let faults = Arc::new(Faults::default());
+        faults.set_attack(Some(Attack::of(role)));
         let interceptor = ByzantineInterceptor::new(
-            (role.create)(),
+            faults,
             config.id,
             &config.directory,
             Arc::new(keys.identity_key),

@@ -6,7 +6,7 @@ use crate::import::ImportError;
 use crate::import::etcd::{Etcd, PAUSE};
 use crate::import::pairs::Entry;
 use crate::import::writer::Updates;
-use quorate_client::Blob;
+use quorate_core::wire::Blob;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 

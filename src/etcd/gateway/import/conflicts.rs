@@ -5,8 +5,8 @@
 
 use crate::import::ImportError;
 use crate::import::writer::{execute, patiently};
-use quorate_client::{Error, KeyRange, KeyValueClient, KvOutcome, KvRefusal};
-use quorate_kv::{KvOperation, WatchQuery};
+use quorate_client::{Error, KeyRange, KeyValueClient};
+use quorate_kv::{KvOperation, KvOutcome, KvRefusal, WatchQuery};
 use std::collections::BTreeSet;
 
 pub(super) struct ConflictDetector {
@@ -56,7 +56,7 @@ impl ConflictDetector {
             let (events, through) = match execute(&self.client, KvOperation::Watch(watch)).await {
                 Ok((_, KvOutcome::Events { events, through })) => (events, through),
                 Ok(_) => return Err(Error::Unreadable.into()),
-                Err(Error::Service(KvRefusal::Compacted)) => return Err(ImportError::HistoryLost),
+                Err(Error::Refused(KvRefusal::Compacted)) => return Err(ImportError::HistoryLost),
                 Err(error) => return Err(error.into()),
             };
             if let Some(event) = events.iter().find(|event| event.writer.is_some()) {

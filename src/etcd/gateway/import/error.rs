@@ -1,7 +1,7 @@
 //! Why an import stops.
 
 use crate::import::ImportProblem;
-use quorate_client::Blob;
+use quorate_core::wire::Blob;
 use quorate_kv::LeaseId;
 use std::path::PathBuf;
 

@@ -8,10 +8,11 @@ use crate::import::etcd::Etcd;
 use crate::import::writer::{Writer, execute};
 use crate::import::{ImportError, ImportProblem};
 use futures_util::future::try_join_all;
-use quorate_client::{Blob, Error, KeyRange, KeyValueClient, KvRefusal};
+use quorate_client::{Error, KeyRange, KeyValueClient};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Span;
-use quorate_kv::{KvOperation, KvOutcome, LeaseId, LeaseOperation, MIN_TTL};
+use quorate_core::wire::Blob;
+use quorate_kv::{KvOperation, KvOutcome, KvRefusal, LeaseId, LeaseOperation, MIN_TTL};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,7 +192,7 @@ impl Leases {
                 Ok(Some((at.revision, Stored { ttl, inside, outside })))
             }
             Ok(_) => Err(Error::Unreadable),
-            Err(Error::Service(KvRefusal::NoLease { .. })) => Ok(None),
+            Err(Error::Refused(KvRefusal::NoLease { .. })) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -219,7 +220,7 @@ async fn renew_all(client: &KeyValueClient, held: &Held, leases: &[LeaseId]) -> 
 /// Renews a lease, or grants it if it does not exist and is still held.
 async fn renew(client: &KeyValueClient, held: &Held, lease: LeaseId) -> Result<(), Error> {
     match execute(client, KvOperation::Lease(LeaseOperation::KeepAlive(lease))).await {
-        Err(Error::Service(KvRefusal::NoLease { .. })) => {}
+        Err(Error::Refused(KvRefusal::NoLease { .. })) => {}
         renewed => return renewed.map(drop),
     }
     let Some((ttl, _)) = held.lock().get(&lease).copied() else { return Ok(()) };
@@ -229,7 +230,7 @@ async fn renew(client: &KeyValueClient, held: &Held, lease: LeaseId) -> Result<(
 /// Grants a lease, or renews it if it exists.
 async fn grant(client: &KeyValueClient, lease: LeaseId, ttl: Span) -> Result<(), Error> {
     match execute(client, KvOperation::Lease(LeaseOperation::Grant(lease, ttl))).await {
-        Err(Error::Service(KvRefusal::LeaseExists { .. })) => {
+        Err(Error::Refused(KvRefusal::LeaseExists { .. })) => {
             execute(client, KvOperation::Lease(LeaseOperation::KeepAlive(lease))).await.map(drop)
         }
         granted => granted.map(drop),

@@ -334,7 +334,7 @@ impl<'a> Import<'a> {
         for Creation { key, in_etcd, in_store, .. } in order.keys_to_create() {
             if !updates.entries.contains_key(key) {
                 // If the key has expired since, the next comparison reports it.
-                let stored = patiently(|| self.client.get(key)).await?.found;
+                let stored = patiently(|| self.client.raw_get(key, None)).await?;
                 updates.entries.insert(
                     key.clone(),
                     stored.map(|item| Entry { created: *in_etcd, ..item.into() }),

@@ -4,7 +4,7 @@
 
 use crate::import::pairs::Pair;
 use crate::import::{KeyDifference, StoreComparison};
-use quorate_client::Blob;
+use quorate_core::wire::Blob;
 
 /// One of etcd's keys, and the revisions at which both stores created it.
 pub(super) struct Creation {

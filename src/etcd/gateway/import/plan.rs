@@ -6,8 +6,9 @@ use crate::import::pairs::{Entry, Pair};
 use crate::import::writer::execute;
 use crate::import::{ImportError, StoreComparison};
 use quorate_client::internal::current_epoch;
-use quorate_client::{Blob, Error, KeyValueClient};
+use quorate_client::{Error, KeyValueClient};
 use quorate_core::types::{ClientId, Span};
+use quorate_core::wire::Blob;
 use quorate_kv::capacity::{LEASE_BYTES, LeaseWeight, stored_bytes};
 use quorate_kv::{
     KvOperation, KvOutcome, LeaseId, MAX_KEY_BYTES, REQUESTS_PREFIX, max_value_bytes,

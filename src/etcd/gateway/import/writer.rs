@@ -2,11 +2,15 @@
 
 use crate::import::ImportError;
 use crate::import::pairs::Entry;
+use quorate_client::internal::Executed;
 use quorate_client::internal::current_epoch;
-use quorate_client::{
-    Action, Blob, Denial, Error, KeyValueClient, KvOutcome, KvRefusal, Put, Written,
+use quorate_client::{Error, KeyValueClient};
+use quorate_core::wire::Blob;
+use quorate_kv::{
+    Action, Block, Compare, KvOperation, KvOutcome, KvRefusal, KvResult, MAX_KEY_BYTES, MAX_LIST,
+    Put, Relation,
 };
-use quorate_kv::{Block, Compare, KvOperation, KvResult, MAX_KEY_BYTES, MAX_LIST, Relation};
+use quorate_state::Denial;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -26,7 +30,7 @@ pub(super) async fn patiently<T, Attempt: Future<Output = Result<T, Error>>>(
 ) -> Result<T, Error> {
     loop {
         match request().await {
-            Err(Error::Service(KvRefusal::Denied(Denial::RateLimited { retry_after }))) => {
+            Err(Error::Refused(KvRefusal::Denied(Denial::RateLimited { retry_after }))) => {
                 tokio::time::sleep(retry_after.into()).await;
             }
             result => return result,
@@ -37,7 +41,7 @@ pub(super) async fn patiently<T, Attempt: Future<Output = Result<T, Error>>>(
 pub(super) async fn execute(
     client: &KeyValueClient,
     operation: KvOperation,
-) -> Result<(Written, KvOutcome), Error> {
+) -> Result<(Executed, KvOutcome), Error> {
     patiently(|| client.execute(operation.clone())).await
 }
 
@@ -204,7 +208,7 @@ async fn commit_in_order(
                     pause = retry_after.into();
                     refused.push(operation);
                 }
-                KvResult::Refused(refusal) => return Err(Error::Service(refusal).into()),
+                KvResult::Refused(refusal) => return Err(Error::Refused(refusal).into()),
             }
         }
         if !refused.is_empty() {
@@ -225,7 +229,7 @@ async fn commit(
     let mut revisions = Vec::new();
     while let Some(part) = parts.pop() {
         match execute(client, transaction(part)).await {
-            Err(Error::Service(KvRefusal::Denied(Denial::TooMuchWork { .. })))
+            Err(Error::Refused(KvRefusal::Denied(Denial::TooMuchWork { .. })))
                 if part.len() > 1 =>
             {
                 parts.extend(part.chunks(part.len().div_ceil(2)));

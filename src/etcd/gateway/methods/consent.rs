@@ -8,10 +8,12 @@ use crate::api::mvccpb::KeyValue;
 use crate::server::json::{self, Base64};
 use crate::{Gateway, convert, errors};
 use quorate_admin::store_output::{ListedRequest, RequestReport, summarize_request};
-use quorate_client::{
-    ChangeRequest, Edit, Error, KvRefusal, PolicyError, Replaced, RequestStatus, Requested,
+use quorate_client::Error;
+use quorate_client::internal::{Replaced, Requested};
+use quorate_kv::{
+    ChangeRequest, ConsentOperation, Edit, KvOperation, KvOutcome, KvRefusal, PolicyError,
+    REQUESTS_PREFIX, RequestStatus,
 };
-use quorate_kv::{ConsentOperation, KvOperation, KvOutcome, REQUESTS_PREFIX};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -89,7 +91,7 @@ pub(super) async fn call(gateway: &Gateway, method: &str, body: &[u8]) -> Result
         ));
     }
     let (operation, has_receipt) = match method {
-        "list" => return Ok(list(&patiently(|| gateway.0.client.change_requests()).await?)),
+        "list" => return Ok(list(&patiently(|| gateway.0.client.raw_change_requests()).await?)),
         "wait" => return wait(gateway, json::parse(body)?).await,
         "propose" => {
             let NewRequest { edits, receipt } = json::parse(body)?;
@@ -122,7 +124,8 @@ fn list(requests: &[ChangeRequest]) -> Reply {
 /// Responds as soon as a request that the caller does not know waits for the gateway's party.
 async fn wait(gateway: &Gateway, Wait { known }: Wait) -> Result<Reply, Status> {
     let mut watch = patiently(|| gateway.0.client.watch_change_requests()).await?.skipping(known);
-    let waiting = tokio::time::timeout(MAX_WAIT, watch.next()).await.unwrap_or(Ok(Vec::new()));
+    let waiting =
+        tokio::time::timeout(MAX_WAIT, watch.next_listed()).await.unwrap_or(Ok(Vec::new()));
     Ok(list(&waiting.map_err(|error| errors::of(&error))?))
 }
 
@@ -167,7 +170,7 @@ impl Gateway {
     async fn fetch_report(&self, number: u64) -> Result<RequestReport, Error> {
         let store = &self.0.client;
         errors::patiently(|| async {
-            RequestReport::fetch(store, store.change_request(number).await?).await
+            RequestReport::fetch(store, store.raw_change_request(number).await?).await
         })
         .await
     }
@@ -185,7 +188,7 @@ impl Gateway {
     ) -> Result<pb::RangeResponse, Status> {
         let mut kvs = Vec::new();
         if !range.range_end.is_empty() {
-            let all = patiently(|| self.0.client.change_requests()).await?;
+            let all = patiently(|| self.0.client.raw_change_requests()).await?;
             let open = all.iter().filter(|request| request.status == RequestStatus::Open);
             let items =
                 open.map(|request| virtual_item(request.number, summarize_request(request)));
@@ -194,7 +197,7 @@ impl Gateway {
         } else if let Some(number) = parse_number(rest) {
             match self.fetch_report(number).await {
                 Ok(report) => kvs.push(virtual_item(number, report.to_string())),
-                Err(Error::Service(KvRefusal::Policy(PolicyError::NoRequest { .. }))) => {}
+                Err(Error::Refused(KvRefusal::Policy(PolicyError::NoRequest { .. }))) => {}
                 Err(error) => return Err(errors::of(&error)),
             }
         }

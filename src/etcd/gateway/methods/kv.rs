@@ -87,7 +87,7 @@ impl Gateway {
     ) -> Result<Option<(u64, KvOutcome)>, Status> {
         match errors::patiently(|| self.0.client.execute(operation.clone())).await {
             Ok((at, outcome)) => Ok(Some((at.revision, outcome))),
-            Err(Error::Service(KvRefusal::Limit(LimitError::Result { .. }))) => Ok(None),
+            Err(Error::Refused(KvRefusal::Limit(LimitError::Result { .. }))) => Ok(None),
             Err(error) => Err(errors::of(&error)),
         }
     }

@@ -48,7 +48,7 @@ impl Gateway {
     async fn live_lease(&self, operation: LeaseOperation) -> Result<Option<LeaseState>, Status> {
         match self.lease(operation).await {
             Ok(state) => Ok(Some(state)),
-            Err(Error::Service(KvRefusal::NoLease { .. } | KvRefusal::OtherLease { .. })) => {
+            Err(Error::Refused(KvRefusal::NoLease { .. } | KvRefusal::OtherLease { .. })) => {
                 Ok(None)
             }
             Err(error) => Err(errors::of(&error)),

@@ -9,10 +9,13 @@ use http::{Request, Response};
 use quorate_admin::governance::policies::ListedPolicy;
 use quorate_admin::governance::{QueryError, policies};
 use quorate_client::internal::{KnownEpochs, current_epoch, learn_current_epoch};
-use quorate_client::verify::{ClusterId, ReceiptVerifier, VerifyError};
-use quorate_client::{Client, ClientId, Error, Name, Receipt, ReceiptFailure};
+use quorate_client::verify::ReceiptVerifier;
+use quorate_client::{Client, Error, ReceiptFailure};
+use quorate_core::crypto::ClusterId;
+use quorate_core::name::Name;
+use quorate_core::types::ClientId;
 use quorate_kv::{Action, KvOperation, KvOutcome, Range};
-use quorate_receipt::QuestionOptions;
+use quorate_receipt::{QuestionOptions, Receipt, VerifyError};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -138,9 +141,7 @@ async fn read(gateway: &Gateway, range: Range) -> Result<Reply, Status> {
     };
     let mut reply = with_receipt(gateway, KvOperation::Do(Action::Range(range)), respond).await?;
 
-    let mut writers = gateway.0.writers.lock().await;
-    let learned = writers.learn(&gateway.0.client, clients.iter().copied()).await;
-    learned.map_err(|error| errors::of(&error))?;
+    let writers = gateway.0.client.writers(&clients).await.map_err(|error| errors::of(&error))?;
     let items = reply.result.as_mut().ok().and_then(|body| body.get_mut("kvs")?.as_array_mut());
     for (item, client) in items.into_iter().flatten().zip(clients) {
         item["writer"] = json!(writers.name(Some(client)));
@@ -246,7 +247,7 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
         let current_epoch = genesis.latest_epoch().number();
         let verifier = ReceiptVerifier::from_genesis(genesis);
         let verdict =
-            verifier.verify(&request.receipt.0, &question).map_err(|error| match error {
+            verifier.raw_verify(&request.receipt.0, &question).map_err(|error| match error {
                 // The receipt may be genuine, so this must not look like a verdict.
                 VerifyError::Version(_) | VerifyError::Programs => {
                     Status::unimplemented(error.to_string())

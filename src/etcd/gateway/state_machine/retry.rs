@@ -18,7 +18,7 @@ pub(crate) struct Retry {
 impl Retry {
     /// The pause before the next attempt. None if the request ends with this error.
     pub(crate) fn pause_after(&mut self, error: &Error) -> Option<Duration> {
-        let Error::Service(refusal) = error else { return None };
+        let Error::Refused(refusal) = error else { return None };
         let left = MAX_WAIT - self.waited;
 
         // Many requests may wait, and each attempt is ordered. So the pauses double.
@@ -46,10 +46,10 @@ mod tests {
     #[test]
     fn only_a_rate_limit_is_waited_out_and_for_five_seconds() {
         let limited =
-            |retry_after| Error::Service(KvRefusal::Denied(Denial::RateLimited { retry_after }));
+            |retry_after| Error::Refused(KvRefusal::Denied(Denial::RateLimited { retry_after }));
         assert_eq!(pauses_after(limited(Span::milliseconds(500))), [500, 500, 1_000, 2_000, 1_000]);
         assert!(pauses_after(limited(Span::seconds(6))).is_empty());
-        assert!(pauses_after(Error::Service(KvRefusal::Compacted)).is_empty());
+        assert!(pauses_after(Error::Refused(KvRefusal::Compacted)).is_empty());
         assert!(pauses_after(Error::Unreadable).is_empty(), "a write may have been executed");
     }
 }

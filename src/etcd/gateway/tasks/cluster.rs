@@ -5,8 +5,8 @@ use crate::convert::key_value;
 use crate::errors::patiently;
 use crate::state_machine::health::Size;
 use crate::state_machine::{Change, Machine, Page, Question, Reply, Ticket, Topic};
-use quorate_client::internal::{current_epoch, party_bytes, probe};
-use quorate_client::{Client, Error, KeyValueClient, ReadMode};
+use quorate_client::internal::{ReadMode, current_epoch, party_bytes, probe};
+use quorate_client::{Client, Error, KeyValueClient};
 use quorate_kv::{KvOperation, KvOutcome, KvResult, Range};
 use quorate_message::node_status::{MAX_REQUEST_WAIT, is_data_full};
 use quorate_session::mirror::RevisionCheck;
@@ -53,7 +53,7 @@ pub(super) async fn ask(client: KeyValueClient, question: Question, asker: Asker
         }
         Question::Watch(topic) => return Box::pin(watch(&client, topic, &asker)).await,
         Question::Previous { key, revision } => {
-            let found = Box::pin(client.get_at(key, revision)).await;
+            let found = Box::pin(client.raw_get(&key, Some(revision))).await;
             found.map(|item| Reply::Previous(item.map(key_value)))
         }
         Question::Enter { name, lease, value } => {
@@ -94,7 +94,7 @@ async fn read(client: KeyValueClient, range: Range) -> Result<Reply, Error> {
 
 /// Passes each result on, until the machine forgets the question.
 async fn watch(client: &KeyValueClient, topic: Topic, asker: &Asker) {
-    let mut watch = client.watch_after(topic.keys, topic.after).with_previous_of(topic.previous);
+    let mut watch = client.raw_watch(topic.keys, topic.after).with_previous_of(topic.previous);
     if topic.follows_revisions {
         watch = watch.following_revisions();
     }

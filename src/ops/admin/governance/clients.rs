@@ -1,8 +1,8 @@
 //! The clients of a cluster, and the keys of new ones.
 
 use super::{ArgumentError, GovernanceError, Planner, RefusedError};
-use quorate_client::internal::current_epoch;
-use quorate_client::{Client, Error, KeyValueClient, ReadMode};
+use quorate_client::internal::{ReadMode, current_epoch};
+use quorate_client::{Client, Error, KeyValueClient};
 use quorate_config::{AccessGrant, ClusterFile, new_client};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
@@ -75,7 +75,7 @@ pub async fn usage(store: &KeyValueClient) -> Result<Option<Usage>, Error> {
     let (clients, parties) = match store.read(KvOperation::Usage, ReadMode::Quorum).await {
         Ok((_, KvOutcome::Usage { clients, parties })) => (clients, parties),
         Ok(_) => return Err(Error::Unreadable),
-        Err(Error::Service(KvRefusal::Denied(_))) => return Ok(None),
+        Err(Error::Refused(KvRefusal::Denied(_))) => return Ok(None),
         Err(error) => return Err(error),
     };
     let max_bytes = current_epoch(store.client()).parameters.party_quota();

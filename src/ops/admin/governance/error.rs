@@ -44,7 +44,7 @@ impl GovernanceError {
             Self::Refused(RefusedError::NotExecuted(report)) => !report.is_open(),
             Self::Refused(_) | Self::Key(_) => true,
             Self::Client(error) | Self::Vote { error, .. } => {
-                matches!(error, Error::Service(_) | Error::InvalidRequest(_))
+                matches!(error, Error::Refused(_) | Error::InvalidRequest(_))
             }
             _ => false,
         }

@@ -161,6 +161,10 @@ fn describe_repair(id: ReplicaId, problem: ReplicaProblem, health: &Health) -> S
         ReplicaProblem::Flooding => {
             format!("replica {name} floods the others, which have suspended it: {inspect}")
         }
+        ReplicaProblem::OtherService => format!(
+            "replica {name} runs the service {}, unlike others: start the same binary on all replicas",
+            crate::store_output::quote_truncated(row.service_name().unwrap_or_default().as_bytes())
+        ),
         ReplicaProblem::WrongId => {
             format!("replica {name} claims to be another replica: {inspect}")
         }

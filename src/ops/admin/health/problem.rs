@@ -31,6 +31,8 @@ pub enum ReplicaProblem {
     UnreachableForPeers,
     /// `W` peers report that it has flooded them, so a correct one has suspended it.
     Flooding,
+    /// `W` peers report that they run another service than it does.
+    OtherService,
     /// `W` peers report that it is at least this many milliseconds behind them.
     Behind(u64),
     /// The first reason that its `/readyz` gives.
@@ -74,6 +76,7 @@ impl ReplicaProblem {
                 Runbook::ImpersonatedReplica
             }
             ReplicaProblem::Flooding => Runbook::Flood,
+            ReplicaProblem::OtherService => Runbook::OtherService,
             ReplicaProblem::Behind(_) => Runbook::SlowCluster,
             ReplicaProblem::NotReady(reason) => match reason {
                 NotReady::CannotWriteLog(_) | NotReady::CannotWriteCheckpoints(_) => {
@@ -104,6 +107,7 @@ impl fmt::Display for ReplicaProblem {
             ReplicaProblem::Unreachable => "unreachable",
             ReplicaProblem::Unresponsive => "unresponsive",
             ReplicaProblem::Flooding => "flooding",
+            ReplicaProblem::OtherService => "other service",
             ReplicaProblem::Behind(_) => "behind",
             ReplicaProblem::Refused => "keys refused",
             ReplicaProblem::ProvenFaulty => "proven faulty",

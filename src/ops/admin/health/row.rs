@@ -104,6 +104,10 @@ impl Row {
         matches!(participation, Ok(AwaitingNextEpoch | Halted))
     }
 
+    pub(super) fn service_name(&self) -> Option<&str> {
+        self.answer.as_ref().ok()?.service_name.as_deref()
+    }
+
     pub fn sync_ms(&self) -> Option<u64> {
         self.answer.as_ref().ok()?.sync_ms
     }
@@ -167,6 +171,13 @@ fn cross_check(
         && (problem.is_byzantine() || problem == ReplicaProblem::Impersonated)
     {
         return Some(problem);
+    }
+    let runs_other_service = |other: &&Row| match (row.service_name(), other.service_name()) {
+        (Some(own), Some(others)) => own != others,
+        _ => false,
+    };
+    if others().filter(runs_other_service).count() >= committee.weak_quorum() {
+        return Some(ReplicaProblem::OtherService);
     }
     // A shared key or a flood explains why a replica is unreachable or cut off, so it comes first.
     if row.witnesses_of_shared_key(rows).len() >= committee.weak_quorum() {

@@ -22,6 +22,7 @@ pub(super) enum Runbook {
     RefusedClient,
     ChangedAddresses,
     LostQuorum,
+    OtherService,
 }
 
 impl fmt::Display for Runbook {
@@ -45,8 +46,13 @@ impl fmt::Display for Runbook {
             Runbook::RefusedClient => "Refused client",
             Runbook::ChangedAddresses => "Changed addresses",
             Runbook::LostQuorum => "Lost quorum",
+            Runbook::OtherService => "If a replica runs another service",
         };
-        let page = if *self == Runbook::LostQuorum { "restore" } else { "runbooks" };
-        write!(out, "\"{title}\" in docs/guides/{page}.md")
+        let page = match self {
+            Runbook::LostQuorum => "guides/restore",
+            Runbook::OtherService => "examples/service",
+            _ => "guides/runbooks",
+        };
+        write!(out, "\"{title}\" in docs/{page}.md")
     }
 }

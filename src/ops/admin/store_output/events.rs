@@ -1,7 +1,8 @@
 //! Completes the events of a watch. Like the watch itself, these requests wait during an outage.
 
-use super::Writers;
-use quorate_client::{Blob, Error, Event, KeyValueClient, KvRefusal};
+use quorate_client::{Error, KeyValueClient};
+use quorate_core::wire::Blob;
+use quorate_kv::{Event, KvRefusal};
 use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -19,25 +20,16 @@ impl PreviousValue {
     pub async fn of(client: &KeyValueClient, event: &Event) -> Result<PreviousValue, Error> {
         let item = match &event.previous {
             Some(item) if item.version == 0 => {
-                outlast_outage(async || client.get_at(&event.key, event.revision - 1).await).await
+                outlast_outage(async || client.raw_get(&event.key, Some(event.revision - 1)).await)
+                    .await
             }
             item => Ok(item.clone()),
         };
         match item {
-            Err(Error::Service(KvRefusal::Compacted)) => Ok(PreviousValue::Lost),
+            Err(Error::Refused(KvRefusal::Compacted)) => Ok(PreviousValue::Lost),
             item => Ok(PreviousValue::Known(item?.map(|item| item.value))),
         }
     }
-}
-
-/// Learns the names of the clients that made these changes.
-pub async fn learn_writers_of(
-    events: &[Event],
-    writers: &mut Writers,
-    client: &KeyValueClient,
-) -> Result<(), Error> {
-    let ids = events.iter().filter_map(|event| event.writer);
-    outlast_outage(async || writers.learn(client, ids.clone()).await).await
 }
 
 async fn outlast_outage<T>(mut request: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {

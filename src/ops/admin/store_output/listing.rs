@@ -1,7 +1,12 @@
 //! Reads a range of keys that may span several pages.
 
 use super::Writers;
-use quorate_client::{Blob, Error, Item, KeyValueClient, Range, ReadMode, ReadResult, ReadSource};
+use quorate_client::internal::{RangeRead, ReadMode};
+use quorate_client::{Error, KeyValueClient};
+use quorate_core::wire::Blob;
+use quorate_kv::{Item, Range};
+use quorate_session::ReadSource;
+use std::sync::Arc;
 
 pub struct Listing {
     /// The revision at which the items were read; none if each page has its own.
@@ -23,8 +28,7 @@ impl Listing {
         if range.revision == 0 && mode == ReadMode::Quorum {
             range.revision = client.revision().await?;
         }
-        let ReadResult { found: mut page, how: source, .. } =
-            client.range(range.clone(), mode).await?;
+        let RangeRead { found: mut page, how: source } = client.range(range.clone(), mode).await?;
         let mut items = Vec::new();
         loop {
             range.limit =
@@ -42,9 +46,7 @@ impl Listing {
     }
 
     /// Asks the cluster for the names of the items' writers.
-    pub async fn writers(&self, client: &KeyValueClient) -> Result<Writers, Error> {
-        let mut writers = Writers::default();
-        writers.learn(client, self.items.iter().map(|item| item.writer)).await?;
-        Ok(writers)
+    pub async fn writers(&self, client: &KeyValueClient) -> Result<Arc<Writers>, Error> {
+        client.writers(&Vec::from_iter(self.items.iter().map(|item| item.writer))).await
     }
 }

@@ -8,7 +8,7 @@ mod requests;
 mod text;
 
 pub use changes::{change_header, history_line};
-pub use events::{PreviousValue, learn_writers_of};
+pub use events::PreviousValue;
 pub use json::{EventJson, HistoryJson, ItemJson, KeyJson, ValueJson};
 pub use listing::Listing;
 pub use quorate_client::internal::Writers;

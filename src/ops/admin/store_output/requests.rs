@@ -3,11 +3,11 @@
 
 use super::{KeyJson, ValueJson, quote_key};
 use crate::governance::policies::ListedPolicy;
-use quorate_client::{
-    ChangeRequest, Edit, Error, KeyValueClient, Replaced, RequestStatus, Requested,
-};
+use quorate_client::internal::{Replaced, Requested};
+use quorate_client::{Error, KeyValueClient};
 use quorate_core::name::Name;
 use quorate_core::types::Timestamp;
+use quorate_kv::{ChangeRequest, Edit, RequestStatus};
 use quorate_message::describe::{names, quote};
 use quorate_state::Policy;
 use serde::{Serialize, Serializer};
@@ -125,13 +125,11 @@ impl RequestReport {
     }
 
     /// For each edit, a title and the lines of its diff.
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn diffs(&self) -> impl Iterator<Item = (String, Vec<DiffLine>)> {
         self.edits.iter().map(|(edit, replaced)| {
             let old = match replaced {
                 Replaced::Value(old) => &old[..],
                 Replaced::Nothing | Replaced::Compacted => &[],
-                _ => quorate_core::unknown_variant(),
             };
             let new = edit.value.as_deref().unwrap_or_default();
             let title = format!("{} {}", verb(edit, replaced), quote(&edit.key));
@@ -161,14 +159,12 @@ impl RequestReport {
     }
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn verb(edit: &Edit, replaced: &Replaced) -> &'static str {
     match replaced {
         _ if edit.value.is_none() => "delete",
         Replaced::Nothing => "create",
         Replaced::Value(_) => "change",
         Replaced::Compacted => "replace a compacted value of",
-        _ => quorate_core::unknown_variant(),
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! Each client owns the account with its number. Only client 0, the teller, can deposit money.
 
-use quorate_service::{Context, Data, KeyRange, Service, Snapshot, Touched};
+use quorate_service::{Caller, Context, Data, KeyRange, Service, Snapshot, Touched};
 use serde::{Deserialize, Serialize};
 use std::process::ExitCode;
 
@@ -22,13 +22,13 @@ const ACCOUNTS: u32 = 100_000;
 
 struct Bank;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Operation {
     Deposit { to: u32, amount: u64 },
     Transfer { to: u32, amount: u64 },
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Query {
     Balance(u32),
     /// The money in all accounts.
@@ -44,6 +44,9 @@ enum BankError {
 }
 
 impl Service for Bank {
+    const NAME: &str = "bank";
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+
     type Operation = Operation;
     type Output = ();
     type Error = BankError;
@@ -57,17 +60,19 @@ impl Service for Bank {
         data: &mut Data,
     ) -> Result<(), BankError> {
         match operation {
-            Operation::Deposit { .. } if context.client != TELLER => Err(BankError::NotTheTeller),
+            Operation::Deposit { .. } if context.caller.client != TELLER => {
+                Err(BankError::NotTheTeller)
+            }
             Operation::Deposit { to, amount } => credit(data, to, amount),
             Operation::Transfer { to, amount } => {
-                debit(data, context.client, amount)?;
+                debit(data, context.caller.client, amount)?;
                 // If this fails, the debit is rolled back.
                 credit(data, to, amount)
             }
         }
     }
 
-    fn query(&self, _client: u32, query: Query, data: &Snapshot) -> u128 {
+    fn query(&self, _: &Caller, query: Query, data: &Snapshot) -> u128 {
         match query {
             Query::Balance(account) => balance(data, account).into(),
             Query::Total => {
@@ -77,17 +82,17 @@ impl Service for Bank {
     }
 
     /// Optional: lets clients with access to only some accounts send operations.
-    fn operation_keys(&self, client: u32, operation: &Operation) -> Vec<Touched> {
+    fn operation_keys(&self, caller: &Caller, operation: &Operation) -> Vec<Touched> {
         let accounts = match *operation {
             Operation::Deposit { to, .. } => vec![to],
-            Operation::Transfer { to, .. } => vec![client, to],
+            Operation::Transfer { to, .. } => vec![caller.client, to],
         };
         let keys = accounts.into_iter().map(|account| KeyRange::single(account.to_be_bytes()));
         keys.flat_map(|key| [Touched::read(key.clone()), Touched::written(key)]).collect()
     }
 
     /// Optional: lets a client read a balance without the right to read all keys.
-    fn query_keys(&self, query: &Query) -> Option<KeyRange> {
+    fn query_keys(&self, _: &Caller, query: &Query) -> Option<KeyRange> {
         match query {
             Query::Balance(account) => Some(KeyRange::single(account.to_be_bytes())),
             Query::Total => None,

@@ -82,7 +82,7 @@ impl State {
         let result = data.attempt(|data| {
             meter.count_bytes(operation.len());
             require_version(operation, context.protocol_version)?;
-            client.require(&meter, || service.touches(context.client, operation))?;
+            client.require(&meter, || service.touches(context.client, &client.owner, operation))?;
             Ok(service.apply(context, operation, data))
         });
         let result = result

@@ -2,18 +2,48 @@
 
 use super::node::{Branch, Entry, Node, Slot, Walk};
 use super::path::{Path, Step, common_nibbles, highest_nibbles, is_next_after, nibbles};
+use bincode::de::{BorrowDecode, BorrowDecoder, Decoder};
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use quorate_core::types::Seq;
 use quorate_core::wire::Blob;
 use std::cmp::Ordering;
 
 /// A range of keys: from a first key up to, but not including, another one.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Encode, Decode)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct KeyRange {
     /// The first key of the range.
+    #[doc(hidden)]
     pub from: Blob,
     /// The first key after the range; none if the range has no end.
+    #[doc(hidden)]
     pub until: Option<Blob>,
+}
+
+// Applications use this type, and bincode must not become part of their API. A derived implementation
+// cannot be hidden.
+#[doc(hidden)]
+impl Encode for KeyRange {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        (&self.from, &self.until).encode(encoder)
+    }
+}
+
+#[doc(hidden)]
+impl<C> Decode<C> for KeyRange {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<KeyRange, DecodeError> {
+        Decode::decode(decoder).map(|(from, until)| KeyRange { from, until })
+    }
+}
+
+#[doc(hidden)]
+impl<'de, C> BorrowDecode<'de, C> for KeyRange {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(
+        from: &mut D,
+    ) -> Result<Self, DecodeError> {
+        Decode::decode(from)
+    }
 }
 
 impl KeyRange {

@@ -7,8 +7,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = KeyValueClient::new(builder.connect().await?);
 
     client.put("acme/greeting", "hello").await?;
-    let item = client.get("acme/greeting").await?.found;
-    assert_eq!(item.map(|item| item.value), Some("hello".into()));
+    let item = client.get("acme/greeting").await?.item;
+    assert!(item.is_some_and(|item| item.value == "hello"));
 
     let unchanged = Compare::value("acme/greeting", "hello");
     let delete = Action::delete("acme/greeting");

@@ -15,8 +15,7 @@
 //! | `jobs/result/ID` | the output |
 
 use quorate_client::{
-    Action, Blob, ClientBuilder, Compare, Error, Item, KeyRange, KeyValueClient, Lease, Relation,
-    Target,
+    Action, Bytes, ClientBuilder, Compare, Error, Item, KeyRange, KeyValueClient, Lease,
 };
 use std::process::ExitCode;
 use std::time::Duration;
@@ -64,20 +63,21 @@ pub async fn run_command(arguments: &[&str]) -> Result<(), Box<dyn std::error::E
 }
 
 /// Submits a job unless its id is known, and waits for its output.
-pub async fn run_job(client: &KeyValueClient, id: &[u8], input: &[u8]) -> Result<Blob, Error> {
+pub async fn run_job(client: &KeyValueClient, id: &[u8], input: &[u8]) -> Result<Bytes, Error> {
     let open = [OPEN, id].concat();
     let result = [RESULT, id].concat();
     // The conditions make the transaction idempotent, so it is safe to retry after an unknown
     // outcome.
-    let submitted = loop {
+    loop {
         let is_new = client.txn().when(Compare::absent(&open)).when(Compare::absent(&result));
         match is_new.then(Action::put(&open, input)).commit().await {
             Err(error) if error.is_outage() => eprintln!("retrying: {error}"),
-            submitted => break submitted?,
+            submitted => break submitted.map(drop)?,
         }
-    };
-    let mut changes = client.watch_after(KeyRange::single(&result), submitted.at.revision);
-    let mut output = client.get(&result).await?.found;
+    }
+    let found = client.get(&result).await?;
+    let mut changes = client.watch_after(KeyRange::single(&result), found.revision);
+    let mut output = found.item;
     loop {
         match output {
             Some(output) => return Ok(output.value),
@@ -93,7 +93,7 @@ pub async fn work(
     mut process: impl AsyncFnMut(&[u8]) -> Vec<u8>,
 ) -> Result<(), Error> {
     loop {
-        let mut jobs = client.items(KeyRange::prefix(OPEN));
+        let mut jobs = client.items(KeyRange::prefix(OPEN)).await?;
         while let Some(job) = jobs.next().await? {
             if claim(client, lease, &job).await? {
                 finish(client, lease, &job, &process(&job.value).await).await?;
@@ -108,7 +108,7 @@ pub async fn work(
 async fn claim(client: &KeyValueClient, lease: &Lease, job: &Item) -> Result<bool, Error> {
     let claim = key_of(CLAIM, job);
     let is_free = client.txn().when(Compare::exists(&job.key)).when(Compare::absent(&claim));
-    Ok(is_free.then(Action::Put(lease.attached(&claim, b""))).commit().await?.has_matched)
+    Ok(is_free.then(lease.attached(&claim, b"")).commit().await?.has_matched)
 }
 
 /// Records the output, unless this worker has lost its claim, for example while it was paused.
@@ -119,11 +119,9 @@ async fn finish(
     output: &[u8],
 ) -> Result<(), Error> {
     let claim = key_of(CLAIM, job);
-    let keys = KeyRange::single(&claim);
-    let target = Target::Lease(lease.id());
     client
         .txn()
-        .when(Compare { keys, target, relation: Relation::Equal })
+        .when(Compare::lease(&claim, lease.id()))
         .then(Action::delete(&job.key))
         .then(Action::delete(&claim))
         .then(Action::put(key_of(RESULT, job), output))

@@ -1,16 +1,23 @@
 //! Follows the ledger into a directory, and returns what each batch did.
 
+use super::LedgerOperation;
 use super::batches::Batches;
 use super::sources::Sources;
 use super::{LedgerError, Pace, Replay, new_replay, state};
 use crate::health::current_epoch;
+use crate::results::system_time;
+use crate::writers::Writers;
 use crate::{Client, Error};
 use quorate_config::base_file;
-use quorate_core::types::{Seq, Timestamp};
+use quorate_core::types::Seq;
+use quorate_kv::KeyValue;
 use quorate_ledger::directory::{Appender, Resume};
 use quorate_ledger::{FileError, LedgerRecord, ReplayError, ReplayEvent, state_records};
 use quorate_message::ExecutedOperation;
+use quorate_state::RawService;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
 
 /// The total order of a cluster as a stream: every executed operation, once and in order.
 ///
@@ -28,9 +35,9 @@ use std::path::Path;
 /// `base.state` file is in the same directory as the client's cluster file.
 ///
 /// ```no_run
-/// use quorate_client::{Client, Ledger, LedgerError, LedgerEvent, Seq};
+/// use quorate_client::{Client, Ledger, LedgerError, LedgerEvent};
 ///
-/// async fn consume(client: &Client, processed: Seq) -> Result<(), LedgerError> {
+/// async fn consume(client: &Client, processed: u64) -> Result<(), LedgerError> {
 ///     let mut ledger = Ledger::open(client, "ledger")?.after(processed);
 ///     while let Some(event) = ledger.next().await? {
 ///         match event {
@@ -60,22 +67,25 @@ pub struct Ledger {
     lacks_base: bool,
     end: Option<Seq>,
     pace: Pace,
+    writers: Arc<Writers>,
+    is_store: bool,
 }
 
 quorate_core::debug_as_name!(Ledger);
 
 /// An item of a [`Ledger`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum LedgerEvent {
     /// The next batch was executed.
+    #[non_exhaustive]
     Batch {
         /// Its sequence number.
-        seq: Seq,
+        seq: u64,
         /// The time that the replicas agreed on for this batch.
-        time: Timestamp,
+        time: SystemTime,
         /// The operations that it executed; possibly none.
-        operations: Vec<ExecutedOperation>,
+        operations: Vec<LedgerOperation>,
     },
     /// The replicas had already deleted some batches, so the ledger skipped them and continues from
     /// a state that a quorum of replicas has signed.
@@ -87,9 +97,9 @@ pub enum LedgerEvent {
     ///   are not resuming with [`Ledger::after`].
     Gap {
         /// The last batch before the gap, or 0 if the stream begins with the gap.
-        after: Seq,
+        after: u64,
         /// The last missing batch.
-        seq: Seq,
+        seq: u64,
     },
 }
 
@@ -108,13 +118,18 @@ impl Ledger {
             lacks_base: current_epoch(client).genesis().origin.is_some(),
             end: None,
             pace: Pace::default(),
+            writers: Arc::default(),
+            is_store: client
+                .service
+                .as_ref()
+                .is_none_or(|service| service.name() == KeyValue.name()),
         })
     }
 
     /// Leaves out the events up to this sequence number.
     #[must_use]
-    pub fn after(self, after: Seq) -> Ledger {
-        Ledger { after, ..self }
+    pub fn after(self, after: u64) -> Ledger {
+        Ledger { after: Seq(after), ..self }
     }
 
     /// Sets whether the ledger skips batches that the replicas have already deleted. By default,
@@ -133,14 +148,14 @@ impl Ledger {
 
     /// Makes the stream end once it has returned all writes that were acknowledged before this
     /// call. Returns the sequence number at which the stream will end.
-    pub async fn stop_at_present(&mut self) -> Result<Seq, LedgerError> {
+    pub async fn stop_at_present(&mut self) -> Result<u64, LedgerError> {
         let present = self.sources.present().await?;
-        Ok(*self.end.insert(present))
+        Ok(self.end.insert(present).0)
     }
 
     /// The sequence number of the last verified batch.
-    pub fn reached(&self) -> Seq {
-        self.replay.reached()
+    pub fn reached(&self) -> u64 {
+        self.replay.reached().0
     }
 
     /// Whether the stream has read all that the directory had, and now fetches from the replicas.
@@ -164,7 +179,7 @@ impl Ledger {
             tokio::task::consume_budget().await;
             let event = match self.read_directory()? {
                 Some(event) => event,
-                None if self.end.is_some_and(|end| self.reached() >= end) => {
+                None if self.end.is_some_and(|end| self.replay.reached() >= end) => {
                     return self.sync().map(|()| None);
                 }
                 None => self.fetch().await?,
@@ -172,22 +187,35 @@ impl Ledger {
             self.saved_epochs = self.replay.epoch_proofs().len();
             match event {
                 ReplayEvent::Batch(batch) if batch.seq > self.after => {
-                    let seq = batch.seq;
-                    let time = batch.time;
+                    let seq = batch.seq.0;
+                    let time = system_time(batch.time);
                     let operations = batch.executed.operations;
+                    let operations = operations.into_iter().map(|step| self.name(step)).collect();
                     return Ok(Some(LedgerEvent::Batch { seq, time, operations }));
                 }
                 ReplayEvent::State { seq: Seq::GENESIS, .. } => self.lacks_base = false,
                 ReplayEvent::State { after, seq } if seq > self.after.max(after) => {
                     let after = self.after.max(after);
                     if self.after > Seq::GENESIS && !self.allows_gaps {
-                        return Err(LedgerError::Gap { after });
+                        return Err(LedgerError::Gap { after: after.0 });
                     }
-                    return Ok(Some(LedgerEvent::Gap { after, seq }));
+                    return Ok(Some(LedgerEvent::Gap { after: after.0, seq: seq.0 }));
                 }
                 _ => {}
             }
         }
+    }
+
+    /// The names come from the verified state, which also knows the clients that were revoked.
+    fn name(&mut self, executed: ExecutedOperation) -> LedgerOperation {
+        let mut operation = LedgerOperation::new(executed, &self.writers, self.is_store);
+        if operation.may_need_new_names()
+            && let Ok(executor) = self.replay.executor()
+        {
+            Arc::make_mut(&mut self.writers).extend(executor.state().clients_since(None));
+            operation.writers = Arc::clone(&self.writers);
+        }
+        operation
     }
 
     /// Syncs all batches so far to disk. The ledger does that by itself at each checkpoint.
@@ -232,7 +260,7 @@ impl Ledger {
         }
         let after = replay.reached();
         if after > Seq::GENESIS && !self.allows_gaps {
-            return Err(LedgerError::Gap { after });
+            return Err(LedgerError::Gap { after: after.0 });
         }
         replay.discard_state();
         let checkpoint = state::find_checkpoint(sources, replay).await?;

@@ -3,17 +3,18 @@
 
 mod batches;
 mod follower;
+mod operation;
 mod snapshot;
 mod sources;
 mod state;
 
 pub use follower::{Ledger, LedgerEvent};
+pub use operation::LedgerOperation;
 pub use snapshot::{SavedSnapshot, save_snapshot};
 
 use crate::health::current_epoch;
 use crate::{Client, ClientBuilder, Error};
 use quorate_core::crypto::Ed25519;
-use quorate_core::types::Seq;
 use quorate_kv::KeyValue;
 use quorate_ledger::{FileError, ReplayError};
 use quorate_service::Service;
@@ -45,7 +46,7 @@ impl Default for Pace {
 }
 
 /// Why a snapshot or the ledger cannot be fetched.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum LedgerError {
     /// The cluster does not answer, or does not accept the client.
@@ -78,7 +79,7 @@ pub enum LedgerError {
     )]
     Gap {
         /// The last batch before the gap.
-        after: Seq,
+        after: u64,
     },
     /// The records carry the signatures of a quorum, but do not form a valid history.
     #[error(transparent)]
@@ -106,6 +107,8 @@ pub enum LedgerError {
         error: io::Error,
     },
 }
+
+quorate_core::debug_as_display!(LedgerError);
 
 impl LedgerError {
     /// Whether the same call may succeed when the cluster is available again.

@@ -6,6 +6,7 @@ mod clients;
 mod excess;
 mod false_claims;
 mod forgery;
+mod front_runner;
 mod mutation;
 mod network;
 mod numbers;
@@ -22,7 +23,20 @@ use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_message::PeerMessage;
 use std::collections::VecDeque;
 
-/// All built-in behaviours. The simulator's seeds depend on their order, so new ones come last.
+/// All built-in behaviours. The simulator draws only from [`behaviours()`], because it has no
+/// application whose result could depend on the order of its requests.
+pub fn all_behaviours() -> Vec<BehaviourKind> {
+    let front_runner = BehaviourKind {
+        name: "front-runner",
+        about: "as primary, holds other parties' requests for a second, so that its own party's come first",
+        target: Target::Clients,
+        trigger: Trigger::Race,
+        create: || Box::new(front_runner::FrontRunner::default()),
+    };
+    behaviours().into_iter().chain([front_runner]).collect()
+}
+
+/// The attacks on the protocol. The simulator's seeds depend on their order, so new ones come last.
 pub fn behaviours() -> Vec<BehaviourKind> {
     macro_rules! role {
         ($name:literal, $target:ident, $trigger:ident, $about:literal, $make:expr) => {

@@ -55,6 +55,7 @@ impl World {
             Arc::from(self.plan.signatures.signer(self.identity_index(id)));
         let node = &mut self.nodes[host];
         let mut byzantine = ByzantineReplica {
+            postponed: Vec::new(),
             id,
             epoch: ActiveEpoch::first(Arc::clone(&self.genesis)),
             signer: Arc::clone(&identity),

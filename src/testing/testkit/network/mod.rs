@@ -29,7 +29,7 @@ pub enum Site {
     /// The replica with this number.
     Replica(u16),
     /// The client with this number, including all connected instances of it.
-    Client(usize),
+    Client(u32),
 }
 
 impl From<u16> for Site {

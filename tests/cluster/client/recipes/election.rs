@@ -1,4 +1,4 @@
-use quorate_client::{Action, Compare, Error, KeyRange, KeyValueClient, Lock, Relation, Target};
+use quorate_client::{Action, Error, KeyValueClient, Lock};
 use std::time::Duration;
 
 /// Waits until this host leads. The host resigns by dropping the lock.
@@ -8,8 +8,6 @@ pub async fn lead(client: &KeyValueClient, host: &str, ttl: Duration) -> Result<
 
 /// Writes the plan only if this host still leads. Returns whether the plan was written.
 pub async fn publish(client: &KeyValueClient, lock: &Lock, plan: &[u8]) -> Result<bool, Error> {
-    let keys = KeyRange::single(lock.key());
-    let target = Target::Created(lock.token());
-    let transaction = client.txn().when(Compare { keys, target, relation: Relation::Equal });
+    let transaction = client.txn().when(lock.is_owner());
     Ok(transaction.then(Action::put("plan", plan)).commit().await?.has_matched)
 }

@@ -4,10 +4,10 @@ use super::binaries::Release::{Current, Previous};
 use super::binaries::{Directory, Release};
 use super::users::{AS_ACME, AS_BOLT, snapshot_of};
 use crate::membership::upgrade::history;
-use quorate_client::Denial;
 use quorate_config::ClusterFile;
 use quorate_core::wire;
 use quorate_kv::{ChangeCause, HistoryQuery, KvOperation, KvRefusal, KvResult};
+use quorate_state::Denial;
 use serde_json::Value;
 use std::fs;
 
@@ -61,7 +61,7 @@ impl OldData {
         directory.run(Previous, "get leased").await;
         directory.run(Previous, &format!("lease revoke {}", self.lease)).await;
         let leased = directory.client("0").await.get("leased").await.expect("an answer");
-        assert_eq!(leased.found, None);
+        assert_eq!(leased.item, None);
     }
 }
 

@@ -62,7 +62,7 @@ impl<'a> Users<'a> {
     pub async fn submit_random_operations(&mut self) {
         for client in &self.clients {
             let latest = client.revision().await.expect("a revision");
-            let requests = client.change_requests().await.expect("the change requests");
+            let requests = client.raw_change_requests().await.expect("the change requests");
             let number = requests.last().map_or(0, |request| request.number);
             let random = &mut self.random;
             let mut operations = [churn("acme/"), move_between_leases("acme/")].concat();

@@ -4,8 +4,9 @@
 //! hide nothing. The latest writes are read again and again: a cluster that falls back to an
 //! earlier state loses those first.
 
-use quorate_client::{Error, KeyValueClient, KvRefusal};
+use quorate_client::{Error, KeyValueClient};
 use quorate_core::sync::Mutex;
+use quorate_kv::KvRefusal;
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -71,12 +72,12 @@ impl Checker {
 
     /// Judges the value that was read for a write that [`Checker::next`] returned.
     fn judge(&mut self, write: Write, read: Result<Option<Vec<u8>>, Error>) {
-        self.counts.can_check = matches!(read, Ok(_) | Err(Error::Service(_)));
+        self.counts.can_check = matches!(read, Ok(_) | Err(Error::Refused(_)));
         let is_found = match read {
             Ok(read) => Some(read == Some(value(write.number))),
-            Err(Error::Service(KvRefusal::Future)) => Some(false),
+            Err(Error::Refused(KvRefusal::Future)) => Some(false),
             // A user has deleted the history.
-            Err(Error::Service(KvRefusal::Compacted)) => None,
+            Err(Error::Refused(KvRefusal::Compacted)) => None,
             Err(_) => return,
         };
         self.found.retain(|other| *other != write);
@@ -133,7 +134,7 @@ impl Load {
                 let mut checker = self.checker.lock();
                 match written {
                     Ok(at) => checker.acknowledge(Write { number, revision: at.revision }),
-                    Err(Error::NotSent { .. } | Error::Service(_)) => {}
+                    Err(Error::NotSent { .. } | Error::Refused(_)) => {}
                     Err(_) => checker.counts.unknown += 1,
                 }
             }
@@ -149,7 +150,7 @@ impl Load {
                 .client
                 .get_at(&key(write.number), write.revision)
                 .await
-                .map(|item| item.map(|item| item.value.to_vec()));
+                .map(|found| found.item.map(|item| item.value.to_vec()));
             self.checker.lock().judge(write, read);
         }
     }
@@ -179,7 +180,7 @@ mod tests {
 
     #[test]
     fn write_that_disappears_after_its_check_is_lost() {
-        let rolled_back = Err(Error::Service(KvRefusal::Future));
+        let rolled_back = Err(Error::Refused(KvRefusal::Future));
         assert_eq!(checked_and_lost(vec![Ok(Some(value(9))), rolled_back]), (1, 1));
     }
 

@@ -61,7 +61,7 @@ impl SiteName {
                 clients
                     .iter()
                     .position(|client| client == name)
-                    .map(Site::Client)
+                    .map(|number| Site::Client(number as u32))
                     .ok_or_else(unknown)
             }
             _ => self.replica(cluster).map(Site::Replica),
@@ -106,7 +106,7 @@ impl NetworkReport {
     pub(super) fn of(cluster: &Cluster) -> NetworkReport {
         let name = |site| match site {
             Site::Replica(id) => cluster.name(id).to_owned(),
-            Site::Client(number) => cluster.clients[number].clone(),
+            Site::Client(number) => cluster.clients[number as usize].clone(),
             _ => quorate_core::unknown_variant(),
         };
         let report = |(ends, link): ([Site; 2], Condition)| LinkReport {

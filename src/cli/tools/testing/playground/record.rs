@@ -3,7 +3,9 @@
 use super::directory::{DemoClient, DemoDirectory};
 use super::tour::require_value;
 use super::{DemoError, Narrator, client_builder, connect, run_command};
-use quorate_client::{Edit, Error, KeyValueClient, KvRefusal, Policy, PolicyError};
+use quorate_client::{Edit, Error, KeyValueClient};
+use quorate_kv::{KvRefusal, PolicyError};
+use quorate_state::Policy;
 use quorate_testkit::internal::Administrators;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
@@ -49,21 +51,21 @@ pub(super) async fn show(
     ));
 
     let cora = connect(client_builder(directory, DemoClient::Party(2))?).await?;
-    let request = acme.request_change(vec![Edit::put(KEY, "100")]).await?.request;
+    let request = acme.request_change([Edit::put(KEY, "100")]).await?;
     cora.approve(request.number).await?;
     cora.close().await;
     require_value(acme, KEY, "100").await?;
     narrator(&format!("   acme and cora agree that {KEY} is 100."));
 
     match acme.put(KEY.as_bytes(), b"120").await {
-        Err(Error::Service(KvRefusal::Policy(PolicyError::NeedsConsent { .. }))) => {}
+        Err(Error::Refused(KvRefusal::Policy(PolicyError::NeedsConsent { .. }))) => {}
         Err(error) => return Err(error.into()),
         Ok(_) => return Err(DemoError::ChangedAlone(KEY)),
     }
     narrator(&format!("   put {KEY} 120: acme tries alone, and the replicas refuse."));
 
     let bolt = connect(client_builder(directory, DemoClient::Party(1))?).await?;
-    let request = acme.request_change(vec![Edit::put(KEY, "120")]).await?.request;
+    let request = acme.request_change([Edit::put(KEY, "120")]).await?;
     require_value(acme, KEY, "100").await?;
     bolt.approve(request.number).await?;
     bolt.close().await;

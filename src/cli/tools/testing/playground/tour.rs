@@ -5,8 +5,8 @@ use super::cluster::{Action, Cluster};
 use super::directory::{DemoClient, DemoDirectory};
 use super::record::{self, ReceiptCheck};
 use super::{DemoError, Narrator, client_builder, connect, sample, wait_until};
+use quorate_client::KeyValueClient;
 use quorate_client::internal::{await_late_answers, wrong_answers};
-use quorate_client::{KeyValueClient, ReadMode};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ReplicaId, Span};
 use quorate_message::{Reply, ReplyOutcome, ToClient};
@@ -174,7 +174,7 @@ pub(super) async fn require_value(
     key: &'static str,
     expected: &'static str,
 ) -> Result<(), DemoError> {
-    let found = client.get_as(key.as_bytes(), ReadMode::Ordered).await?.found;
+    let found = client.get_ordered(key.as_bytes()).await?.item;
     let found = found.map(|item| String::from_utf8_lossy(&item.value).into_owned());
     if found.as_deref() == Some(expected) {
         return Ok(());

@@ -2,10 +2,11 @@
 
 use super::store::writes_of_others;
 use super::{one_in, one_of};
-use quorate_client::{DisconnectedReplicas, Error, ReadFailure, SubmitError};
+use quorate_client::{DisconnectedReplicas, Error};
 use quorate_core::random::Random;
 use quorate_core::types::Span;
 use quorate_kv::{KvOperation, KvRefusal, LimitError, PolicyError};
+use quorate_session::{ReadFailure, SubmitError};
 use quorate_state::{Denial, KeyRange, Refusal};
 use std::time::Duration;
 use tonic::Code;
@@ -81,7 +82,7 @@ impl Fault {
         }
         for error in errors() {
             let fates: &[Fate] = match error {
-                Error::Service(_) if error.may_have_taken_effect() => &[Fate::Executed],
+                Error::Refused(_) if error.may_have_taken_effect() => &[Fate::Executed],
                 _ if error.may_have_taken_effect() => &[Fate::Lost, Fate::Executed, Fate::Late],
                 _ => &[Fate::Lost],
             };
@@ -98,7 +99,7 @@ impl Fault {
 /// An example of each error that [`meaning_of`] does not leave to the store.
 fn errors() -> Vec<Error> {
     let missing = DisconnectedReplicas::default;
-    let denied = |denial| Error::Service(KvRefusal::Denied(denial));
+    let denied = |denial| Error::Refused(KvRefusal::Denied(denial));
     vec![
         Error::Unknown { declined: None, missing: missing() },
         Error::Unknown { declined: Some(Refusal::Expired), missing: missing() },
@@ -118,14 +119,14 @@ fn errors() -> Vec<Error> {
         denied(Denial::ResultTooLarge { bytes: 2, limit: 1 }),
         denied(Denial::TooMuchWork { cap: Span(1) }),
         denied(Denial::NeedsVersion { needed: 4, current: 3 }),
-        Error::Service(KvRefusal::Unreadable),
-        Error::Service(KvRefusal::ReadOnly),
-        Error::Service(KvRefusal::Limit(LimitError::Value { bytes: 2, max: 1 })),
-        Error::Service(KvRefusal::Limit(LimitError::Leases { max: 1 })),
-        Error::Service(KvRefusal::Full { limit: 1 }),
-        Error::Service(KvRefusal::Quota { limit: 1 }),
-        Error::Service(KvRefusal::PartyQuota { limit: 1 }),
-        Error::Service(KvRefusal::Policy(PolicyError::TooManyRequests)),
+        Error::Refused(KvRefusal::Unreadable),
+        Error::Refused(KvRefusal::ReadOnly),
+        Error::Refused(KvRefusal::Limit(LimitError::Value { bytes: 2, max: 1 })),
+        Error::Refused(KvRefusal::Limit(LimitError::Leases { max: 1 })),
+        Error::Refused(KvRefusal::Full { limit: 1 }),
+        Error::Refused(KvRefusal::Quota { limit: 1 }),
+        Error::Refused(KvRefusal::PartyQuota { limit: 1 }),
+        Error::Refused(KvRefusal::Policy(PolicyError::TooManyRequests)),
     ]
 }
 
@@ -144,7 +145,7 @@ pub(super) fn meaning_of(error: &Error) -> Told {
         Error::NotAuthorised(_) => DENIED,
         Error::InvalidRequest(SubmitError::TooManyBytes { .. }) => TOO_LARGE,
         Error::InvalidRequest(_) => TOO_MANY,
-        Error::Service(refusal) => meaning_of_refusal(refusal),
+        Error::Refused(refusal) => meaning_of_refusal(refusal),
         _ => quorate_core::unknown_variant(),
     }
 }

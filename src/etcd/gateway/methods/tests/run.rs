@@ -7,13 +7,13 @@ use super::store::{Content, Store, answer_outside_store};
 use crate::state_machine::Limits;
 use crate::tasks::Driver;
 use crate::{Gateway, GatewayOptions};
-use quorate_client::internal::{ActiveEpoch, Answer, Asked, Script};
+use quorate_client::internal::{Answer, Asked, Script};
 use quorate_client::{DisconnectedReplicas, Error, KeyValueClient};
 use quorate_core::crypto::SecretKey;
 use quorate_core::name::Name;
 use quorate_core::wire::Blob;
 use quorate_kv::{Action, KvOperation, KvResult};
-use quorate_message::{ClientProfile, Genesis, Parameters};
+use quorate_message::{ActiveEpoch, ClientProfile, Genesis, Parameters};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -343,7 +343,7 @@ impl Cluster {
                 _ => {}
             }
             // A refusal is a result, which the client has to decode like any other.
-            let Error::Service(refusal) = error else { return Err(error) };
+            let Error::Refused(refusal) = error else { return Err(error) };
             return Ok(KvResult::Refused(refusal).to_bytes().into());
         }
 
@@ -360,10 +360,10 @@ impl Cluster {
     /// `operation` is none if it doesn't reach the store, which therefore cannot refuse it.
     fn next_failure(&mut self, operation: Option<&KvOperation>) -> Option<(Error, Fate)> {
         self.failures.pop_front().filter(|(error, _)| match (error, operation) {
-            (Error::Service(refusal), Some(operation)) => {
+            (Error::Refused(refusal), Some(operation)) => {
                 !operation.is_read() || faults::can_refuse_read(refusal)
             }
-            (Error::Service(_), None) => false,
+            (Error::Refused(_), None) => false,
             _ => true,
         })
     }

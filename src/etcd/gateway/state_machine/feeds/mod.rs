@@ -141,7 +141,7 @@ impl Feeds {
                 let woken = feed.add(changes, through);
                 self.publish(woken, context);
             }
-            Event::Failed(Error::Service(KvRefusal::Compacted)) => {
+            Event::Failed(Error::Refused(KvRefusal::Compacted)) => {
                 *stage = Stage::Overtaken;
                 checks.request(actor, context);
             }
@@ -152,7 +152,7 @@ impl Feeds {
                 context.ask(actor, Question::Watch(feed.topic()));
                 self.publish(woken, context);
             }
-            Event::Failed(Error::Service(KvRefusal::Denied(_))) if *stage != Stage::Overtaken => {
+            Event::Failed(Error::Refused(KvRefusal::Denied(_))) if *stage != Stage::Overtaken => {
                 self.forbid(id, context)
             }
             _ => {

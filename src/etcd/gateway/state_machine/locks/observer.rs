@@ -39,7 +39,7 @@ impl Observer {
                 self.on_leader(revision, items.0.into_iter().next(), shared)
             }
             Event::Reply(_) => Next::refuse(errors::unexpected()),
-            Event::Failed(error) if self.is_stream && !matches!(error, Error::Service(_)) => {
+            Event::Failed(error) if self.is_stream && !matches!(error, Error::Refused(_)) => {
                 Transition::ObserverOutlastsAFailure.note();
                 shared.context.set_timer(Actor::Call(self.call), PAUSE);
                 Next::Wait

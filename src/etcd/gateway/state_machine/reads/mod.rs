@@ -133,7 +133,7 @@ impl Read {
             (Stage::Scanning(scan), Event::Taken) => self.scan(scan, shared),
             (
                 Stage::Scanning(_),
-                Event::Failed(Error::Service(KvRefusal::Compacted | KvRefusal::Future)),
+                Event::Failed(Error::Refused(KvRefusal::Compacted | KvRefusal::Future)),
             ) if self.may_restart() => self.restart(shared),
             (Stage::Filling(asked), Event::Reply(Reply::Page(page))) => {
                 shared.mirror.offer(&asked, &page, &shared.feeds, &shared.context);

@@ -212,14 +212,14 @@ impl Cluster {
             return Ok(());
         }
         let denial = Denial::Forbidden { keys: keys.clone(), is_write: false };
-        Err(Error::Service(KvRefusal::Denied(denial)))
+        Err(Error::Refused(KvRefusal::Denied(denial)))
     }
 
     /// A page may end before any key, whether that exists or not.
     fn page(&self, range: &Range, random: &mut Random) -> Result<Page, Error> {
         self.require_right(&range.keys)?;
         if (1..self.now().first).contains(&range.revision) {
-            return Err(Error::Service(KvRefusal::Compacted));
+            return Err(Error::Refused(KvRefusal::Compacted));
         }
         let end = random.one_of(&KEYS).as_bytes();
         let end = (range.keys.contains(end) && *range.keys.from != *end).then(|| end.into());
@@ -238,7 +238,7 @@ impl Cluster {
     fn next_changes(&self, topic: &mut Topic, random: &mut Random) -> Result<Reply, Error> {
         self.require_right(&topic.keys)?;
         if topic.after + 1 < self.now().first {
-            return Err(Error::Service(KvRefusal::Compacted));
+            return Err(Error::Refused(KvRefusal::Compacted));
         }
         let through = random.between(topic.after + 1, self.now().latest);
         let mut events = self.events(&topic.keys, topic.after, through);
@@ -258,6 +258,6 @@ impl Cluster {
 fn outcome_of(result: KvResult) -> Result<KvOutcome, Error> {
     match result {
         KvResult::Done { outcome, .. } => Ok(outcome),
-        KvResult::Refused(refusal) => Err(Error::Service(refusal)),
+        KvResult::Refused(refusal) => Err(Error::Refused(refusal)),
     }
 }

@@ -6,10 +6,11 @@ use super::cluster::TIMEOUT;
 use super::world::World;
 use crate::state_machine::context::Actor;
 use crate::state_machine::{Question, Reply, Ticket, Topic};
-use quorate_client::{Error, ReadFailure};
+use quorate_client::Error;
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, Span};
 use quorate_kv::KvRefusal;
+use quorate_session::ReadFailure;
 use quorate_state::{Denial, KeyRange};
 use std::mem::replace;
 
@@ -189,5 +190,5 @@ impl World {
 }
 
 fn too_fast() -> Error {
-    Error::Service(KvRefusal::Denied(Denial::RateLimited { retry_after: Span::seconds(9) }))
+    Error::Refused(KvRefusal::Denied(Denial::RateLimited { retry_after: Span::seconds(9) }))
 }

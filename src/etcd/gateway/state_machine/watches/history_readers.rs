@@ -94,7 +94,7 @@ impl Stream {
         self.watcher(id).source = match event {
             Event::Reply(Reply::Changes(changes, through)) => Source::Fetched(changes, through),
             // The client is told the lowest revision that can be read.
-            Event::Failed(Error::Service(KvRefusal::Compacted)) => {
+            Event::Failed(Error::Refused(KvRefusal::Compacted)) => {
                 context.ask(actor, Question::Order(KvOperation::Size));
                 return Next::Wait;
             }

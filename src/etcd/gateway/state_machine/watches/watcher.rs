@@ -64,7 +64,7 @@ impl Watcher {
         // A feed that exists already would not ask the cluster.
         KvOperation::CheckRead(keys.clone())
             .check()
-            .map_err(|refusal| errors::of(&Error::Service(refusal)))?;
+            .map_err(|refusal| errors::of(&Error::Refused(refusal)))?;
         Ok(Watcher {
             keys,
             reported: request.start_revision.cast_unsigned().checked_sub(1).unwrap_or(latest),

@@ -21,14 +21,14 @@ pub(super) struct Incidents {
 struct Attack {
     replica: u16,
     behaviour: &'static str,
-    /// The deviations in the replica's log when it began.
-    earlier_deviations: usize,
+    /// How many attacks of this replica the application had met when this one began.
+    met_earlier: usize,
 }
 
 impl Incidents {
     pub(super) fn begin_attack(&mut self, id: u16, behaviour: &'static str, processes: &Processes) {
-        let earlier_deviations = processes.deviations(id);
-        self.attacks.push(Attack { replica: id, behaviour, earlier_deviations });
+        let met_earlier = processes.attacks_met(id);
+        self.attacks.push(Attack { replica: id, behaviour, met_earlier });
     }
 
     pub(super) fn add_crash(&mut self, replica: u16, error: &ProcessError) {
@@ -39,13 +39,13 @@ impl Incidents {
         self.attacks.iter().enumerate().filter_map(|(index, attack)| {
             let id = attack.replica;
             let next = self.attacks[index + 1..].iter().find(|later| later.replica == id);
-            let deviations = || match next {
-                Some(next) => next.earlier_deviations,
-                None => processes.deviations(id),
+            let met = || match next {
+                Some(next) => next.met_earlier,
+                None => processes.attacks_met(id),
             };
             let is_running = next.is_none() && processes.behaviour(id).is_some();
             let kind = find_behaviour(attack.behaviour).ok();
-            find_idle(id, kind, is_running, || deviations() > attack.earlier_deviations)
+            find_idle(id, kind, is_running, || met() > attack.met_earlier)
         })
     }
 }

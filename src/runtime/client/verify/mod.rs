@@ -6,35 +6,33 @@
 //!
 //! ```no_run
 //! # fn example(published_id: &str) -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_client::verify::{ExpectedValue, Question, ReceiptVerifier};
+//! use quorate_client::verify::{Question, ReceiptVerifier};
 //! use std::time::Duration;
 //!
-//! let verifier = ReceiptVerifier::from_file("cluster.toml", published_id.parse()?)?;
-//! let parties = ["acme".parse()?, "bolt".parse()?];
-//! let question = Question::State {
-//!     expected: ExpectedValue::new("contracts/fee", "120").with_consent(parties),
-//!     max_age: Duration::from_secs(90),
-//! };
+//! let verifier = ReceiptVerifier::from_file("cluster.toml", published_id)?;
+//! let question = Question::state("contracts/fee", Duration::from_secs(90))
+//!     .value("120")
+//!     .consent_of(["acme", "bolt"]);
 //! let verdict = verifier.verify(&std::fs::read("fee.receipt")?, &question)?;
-//! println!("{}", verdict.sentence());
+//! println!("{}", verdict.sentence);
 //! # Ok(()) }
 //! ```
 
+mod question;
+mod verdict;
+
 use quorate_config::{ClusterFile, ConfigError, wrong};
-use quorate_core::crypto::Ed25519;
+use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_message::{VerifiedGenesis, Verifier};
-use quorate_receipt::TrustedCluster;
+use quorate_receipt::{self as raw, TrustedCluster};
+use quorate_service::Service;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-pub use quorate_core::crypto::{ClusterId, ClusterIdError};
-pub use quorate_core::types::Epoch;
-pub use quorate_receipt::{
-    Expected, ExpectedValue, NoTxnError, NotProvenError, OutdatedError, ProvedChange,
-    ProvedHistory, ProvedOperation, ProvedTxn, Question, RequiredConsent, Verdict, VerifyError,
-};
+pub use question::Question;
+pub use verdict::{ProvedCall, Verdict, VerifyError};
 
 /// Verifies the receipts of one cluster. It needs no key, connection or async runtime.
 pub struct ReceiptVerifier(TrustedCluster<Ed25519>);
@@ -42,15 +40,18 @@ pub struct ReceiptVerifier(TrustedCluster<Ed25519>);
 quorate_core::debug_as_name!(ReceiptVerifier);
 
 impl ReceiptVerifier {
-    /// Loads a `cluster.toml`, and checks that it describes the cluster with the ID `cluster`.
+    /// Loads a `cluster.toml`, and checks that it describes the cluster with this ID.
     ///
     /// The ID determines whose signatures are trusted. Get it from the organisations that run the
     /// cluster, and never from the sender of a receipt.
     pub fn from_file(
         path: impl AsRef<Path>,
-        cluster: ClusterId,
+        cluster_id: &str,
     ) -> Result<ReceiptVerifier, ConfigError> {
         let path = path.as_ref();
+        let cannot_check =
+            |error| wrong(path, format!("cannot check it against the given ID: {error}"));
+        let cluster = cluster_id.parse::<ClusterId>().map_err(cannot_check)?;
         let genesis = ClusterFile::load_expected(path, cluster)?
             .verified()
             .map_err(|error| ConfigError::Cluster { path: path.into(), error })?;
@@ -75,11 +76,29 @@ impl ReceiptVerifier {
         Ok(self)
     }
 
-    /// Succeeds only if the bytes are a genuine [`Receipt`](crate::Receipt) that proves what you
+    /// Succeeds only if the bytes are a genuine receipt of the key-value store that proves what you
     /// ask. A maximum age is measured by this computer's clock.
-    pub fn verify(&self, file: &[u8], question: &Question) -> Result<Verdict, VerifyError> {
+    pub fn verify(&self, receipt: &[u8], question: &Question) -> Result<Verdict, VerifyError> {
+        Ok(Verdict::new(self.raw_verify(receipt, &question.to_raw()?)?))
+    }
+
+    /// Succeeds only if the bytes are a genuine receipt of an operation that reached
+    /// [`Service::apply`]. The cluster's ID tells you which service it runs; the receipt does not.
+    ///
+    /// **The receipt of any such operation passes,** even of one that the service has refused. So
+    /// compare the operation, its result and its party with what the sender claims.
+    pub fn verify_call<S: Service>(&self, receipt: &[u8]) -> Result<ProvedCall<S>, VerifyError> {
+        ProvedCall::new(raw::prove(&self.0, receipt)?)
+    }
+
+    #[doc(hidden)]
+    pub fn raw_verify(
+        &self,
+        file: &[u8],
+        question: &raw::Question,
+    ) -> Result<raw::Verdict, raw::VerifyError> {
         let now = Span::from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
-        quorate_receipt::verify(&self.0, file, question, Timestamp(now.0))
+        raw::verify(&self.0, file, question, Timestamp(now.0))
     }
 }
 
