@@ -12,6 +12,6 @@ async fn write_survives_a_malicious_primary() -> Result<(), Box<dyn std::error::
 
     let item = client.get("price").await?.item.expect("it was written");
     assert_eq!(item.value, "42");
-    // This fails if the attack never happened, or if the correct replicas have diverged.
+    // This fails if the write never met the attack, or if the correct replicas have diverged.
     Ok(cluster.shutdown().await?)
 }

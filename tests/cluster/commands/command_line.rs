@@ -880,6 +880,18 @@ fn node_raises_its_limit_of_open_files() {
     child.wait().expect("the process ends");
 }
 
+/// The first of these is an option of etcdctl. Under a policy, such a value could stay for ever.
+#[test]
+fn unknown_option_is_not_stored_as_a_value() {
+    assert_usage(&["put", "key", "--ignore-value"]);
+    assert_usage(&["consent", "request", "--put", "key", "--ignore-value"]);
+    for value in [&["-5"][..], &["--", "--value"]] {
+        let output = quorate().args(["put", "--config", "/nowhere", "key"]).args(value).output();
+        let problem = output.expect("the binary starts").stderr;
+        assert!(String::from_utf8_lossy(&problem).contains("cannot read /nowhere"), "{value:?}");
+    }
+}
+
 fn assert_usage(arguments: &[&str]) {
     let mut command = quorate();
     let output = command.args(arguments).args(["--config", "/nowhere"]).output();
