@@ -308,9 +308,12 @@ def damage_some_files(story):
         # A file may hold overwritten values, whose damage does not count. So each page of the saved state gets some.
         data = cora.host.path("/var/lib/quorate")
         for file in [data / "states.redb", *data.glob("values/*.pack")]:
+            content = file.read_bytes()
+            # A page of zeros may be a hole in the file, and the full disk has no room to fill it.
+            pages = [page for page in range(4096, len(content) - 8, 4096) if any(content[page : page + 4096])]
             with open(file, "r+b") as damaged:
-                for offset in range(4100, file.stat().st_size - 4, 4096):
-                    damaged.seek(offset)
+                for page in pages:
+                    damaged.seek(page + 4)
                     damaged.write(b"rust")
         expect_alert(cora.monitor, "QuorateDiskDamage critical")
         story.runbook().follow("Damaged files", by_hand=lambda: empty_volume(cora.host))
