@@ -4,7 +4,7 @@ use super::abuse::Offences;
 use super::callers::{Call, ReplyTo};
 use super::error::Error;
 use super::health;
-use super::lease::OpenLeases;
+use super::lease::{self, OpenLeases};
 use super::subscriptions::Subscription;
 use super::task::{Command, Submission};
 use super::writers::Writers;
@@ -45,7 +45,7 @@ pub struct Client {
     pub(super) epoch: Arc<Mutex<Arc<ActiveEpoch>>>,
     pub(super) wrong_answers: Arc<Mutex<WrongAnswers>>,
     pub(super) writers: Arc<Mutex<Arc<Writers>>>,
-    pub(super) leases: Arc<OpenLeases>,
+    pub(super) leases: Arc<Mutex<OpenLeases>>,
     pub(super) offences: watch::Receiver<Offences>,
     /// The connections to the replicas. The reference is weak because the background task owns
     /// them.
@@ -67,7 +67,7 @@ impl Client {
     /// holder need not wait for them to expire. That includes the leases that you have just dropped.
     /// If the cluster does not answer within three seconds, they are left to expire.
     pub async fn close(self) {
-        self.leases.revoke_all(&self).await;
+        lease::revoke_all(&self).await;
         let (done, closed) = oneshot::channel();
         if self.commands.send(Command::Close(done)).await.is_ok() {
             // An error means that the task has ended already.

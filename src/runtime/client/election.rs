@@ -43,8 +43,7 @@ impl Election {
 
     /// The key and value of the leader, if there is one. [`Item::created`] is its fencing token.
     pub async fn leader(&self) -> Result<Found, Error> {
-        let first = |revision| self.client.find(Range { limit: 1, revision, ..queue(&self.name) });
-        self.client.at_latest_revision(first).await
+        self.client.find(Range { limit: 1, ..queue(&self.name) }).await
     }
 
     /// Follows the leaders, beginning with the current one.

@@ -1,6 +1,5 @@
 //! Lists of keys, read in pages.
 
-use crate::raw::ReadMode;
 use crate::{Error, Item, KeyValueClient};
 use futures_core::Stream;
 use quorate_kv::Range;
@@ -22,15 +21,13 @@ impl KeyValueClient {
     /// # Ok(()) }
     /// ```
     pub async fn items(&self, keys: KeyRange) -> Result<Items, Error> {
-        self.at_latest_revision(|revision| self.items_at(keys.clone(), revision)).await
+        Items::open(self, keys, 0).await
     }
 
     /// Like [`KeyValueClient::items`], as the keys were at a revision.
     pub async fn items_at(&self, keys: KeyRange, revision: u64) -> Result<Items, Error> {
         // To the replicas, revision 0 would mean the latest one.
-        let revision = revision.max(1);
-        let page = read_page(self.clone(), keys, revision).await?;
-        Ok(Items { client: self.clone(), revision, page, open: None })
+        Items::open(self, keys, revision.max(1)).await
     }
 }
 
@@ -43,8 +40,9 @@ impl KeyValueClient {
 /// This is also a [`Stream`], for use with crates such as `futures`. That ends after its first error.
 pub struct Items {
     client: KeyValueClient,
-    revision: u64,
     page: Page,
+    /// Whether the stream has returned an error.
+    has_failed: bool,
     /// The read in progress for the next page. We store it here so that it continues if the caller
     /// drops the future that waits for it.
     open: Option<Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>>,
@@ -53,6 +51,7 @@ pub struct Items {
 quorate_core::debug_as_name!(Items);
 
 struct Page {
+    revision: u64,
     /// The items that were read and not returned yet.
     items: VecDeque<Item>,
     /// The keys that remain to be read, or `None` on the last page.
@@ -61,12 +60,17 @@ struct Page {
 
 async fn read_page(client: KeyValueClient, keys: KeyRange, revision: u64) -> Result<Page, Error> {
     let range = Range { revision, ..Range::of(keys.clone()) };
-    let found = client.range(range, ReadMode::Quorum).await?.found;
+    let (revision, found) = client.read_page(range).await?;
     let items = client.name_items(found.items).await?.into();
-    Ok(Page { items, rest: found.next.map(|from| KeyRange { from, ..keys }) })
+    Ok(Page { revision, items, rest: found.next.map(|from| KeyRange { from, ..keys }) })
 }
 
 impl Items {
+    async fn open(client: &KeyValueClient, keys: KeyRange, revision: u64) -> Result<Items, Error> {
+        let page = read_page(client.clone(), keys, revision).await?;
+        Ok(Items { client: client.clone(), page, has_failed: false, open: None })
+    }
+
     /// The next key with its value, or `None` after the last one.
     pub async fn next(&mut self) -> Result<Option<Item>, Error> {
         poll_fn(|context| self.poll_item(context)).await
@@ -75,7 +79,7 @@ impl Items {
     /// The revision at which the keys are read. To follow later changes, start a
     /// [watch](KeyValueClient::watch_after) after this revision.
     pub fn revision(&self) -> u64 {
-        self.revision
+        self.page.revision
     }
 
     fn poll_item(&mut self, context: &mut Context) -> Poll<Result<Option<Item>, Error>> {
@@ -85,7 +89,7 @@ impl Items {
             }
             let Some(rest) = &self.page.rest else { return Poll::Ready(Ok(None)) };
             let open = self.open.get_or_insert_with(|| {
-                Box::pin(read_page(self.client.clone(), rest.clone(), self.revision))
+                Box::pin(read_page(self.client.clone(), rest.clone(), self.page.revision))
             });
             let page = ready!(open.as_mut().poll(context));
             self.open = None;
@@ -98,10 +102,11 @@ impl Stream for Items {
     type Item = Result<Item, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context) -> Poll<Option<Self::Item>> {
-        let item = ready!(self.poll_item(context));
-        if item.is_err() {
-            self.page.rest = None;
+        if self.has_failed {
+            return Poll::Ready(None);
         }
+        let item = ready!(self.poll_item(context));
+        self.has_failed = item.is_err();
         Poll::Ready(item.transpose())
     }
 }

@@ -1,8 +1,8 @@
 //! The client of the key-value store: reads and writes of single keys.
 
-use crate::raw::{RawReceipted, ReadMode};
+use crate::raw::{RangePage, RawReceipted, ReadMode};
 use crate::{Action, Client, Compare, Error, Found, Receipted, Written};
-use quorate_kv::{KvOperation, KvOutcome, KvRefusal, Range};
+use quorate_kv::{self as raw, KvOperation, KvRefusal, Range};
 use quorate_session::ReplicaResponses;
 use quorate_state::KeyRange;
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ impl KeyValueClient {
     /// the key at that revision. To read several keys, call [`KeyValueClient::get_at`] with the
     /// revision of the first, which also gives you values that belong together.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Found, Error> {
-        self.at_latest_revision(|revision| self.get_at(key.as_ref(), revision)).await
+        self.find(Range::of(KeyRange::single(key))).await
     }
 
     /// Reads a key as it was at a revision. An empty store has revision 1.
@@ -68,7 +68,7 @@ impl KeyValueClient {
     /// [settles the unknown outcome](crate#unknown-outcomes) of this client's earlier writes.
     pub async fn get_ordered(&self, key: impl AsRef<[u8]>) -> Result<Found, Error> {
         let (at, outcome) = self.execute(KvOperation::get(key.as_ref())).await?;
-        self.found_in(outcome, at.revision).await
+        self.found_in(RangePage::of(outcome)?, at.revision).await
     }
 
     /// Like [`KeyValueClient::get_ordered`], with a receipt that proves the key's value or its
@@ -77,7 +77,7 @@ impl KeyValueClient {
         let RawReceipted { result, receipt } =
             self.execute_with_receipt(KvOperation::get(key.as_ref())).await?;
         let found = match result {
-            Ok((at, outcome)) => Ok(self.found_in(outcome, at.revision).await?),
+            Ok((at, outcome)) => Ok(self.found_in(RangePage::of(outcome)?, at.revision).await?),
             Err(refusal) => Err(refusal),
         };
         Ok(Receipted::new(found, receipt))
@@ -130,32 +130,32 @@ impl KeyValueClient {
         self.revision_by(ReplicaResponses::latest_revision).await
     }
 
-    /// The answer to a quorum read has no revision, or the replicas' answers would differ whenever
-    /// any key changed. So we find the latest revision first, and then read at that one.
-    pub(crate) async fn at_latest_revision<T, Read: Future<Output = Result<T, Error>>>(
-        &self,
-        read: impl Fn(u64) -> Read,
-    ) -> Result<T, Error> {
-        loop {
-            match read(self.revision().await?).await {
-                // The store has moved on and was compacted between our two requests.
-                Err(Error::Refused(KvRefusal::Compacted)) => {}
-                found => return found,
+    /// Reads one page of a range, at the revision that the range names or else at the latest one.
+    /// Returns that revision, too.
+    pub(crate) async fn read_page(&self, range: Range) -> Result<(u64, RangePage), Error> {
+        // The answer to a quorum read has no revision, or the replicas' answers would differ
+        // whenever any key changed. So we find the latest revision first, and then read at that one.
+        let revision = if range.revision == 0 { self.revision().await? } else { range.revision };
+        match self.range(Range { revision, ..range.clone() }, ReadMode::Quorum).await {
+            // The store was compacted between our two requests. That could happen again and again,
+            // whereas an ordered read gets its revision with its answer.
+            Err(Error::Refused(KvRefusal::Compacted)) if range.revision == 0 => {
+                let (at, outcome) =
+                    self.execute(KvOperation::Do(raw::Action::Range(range))).await?;
+                Ok((at.revision, RangePage::of(outcome)?))
             }
+            read => Ok((revision, read?.found)),
         }
     }
 
-    /// Reads the first key of a range that names a revision.
+    /// Reads the first key of a range.
     pub(crate) async fn find(&self, range: Range) -> Result<Found, Error> {
-        let revision = range.revision;
-        let operation = KvOperation::Do(quorate_kv::Action::Range(range));
-        let (_, outcome) = self.read(operation, ReadMode::Quorum).await?;
-        self.found_in(outcome, revision).await
+        let (revision, page) = self.read_page(range).await?;
+        self.found_in(page, revision).await
     }
 
-    async fn found_in(&self, outcome: KvOutcome, revision: u64) -> Result<Found, Error> {
-        let KvOutcome::Range { items, .. } = outcome else { return Err(Error::Unreadable) };
-        Ok(Found { item: self.name_items(items.0).await?.pop(), revision })
+    async fn found_in(&self, page: RangePage, revision: u64) -> Result<Found, Error> {
+        Ok(Found { item: self.name_items(page.items).await?.pop(), revision })
     }
 
     pub(crate) async fn write(&self, operation: KvOperation) -> Result<Written, Error> {

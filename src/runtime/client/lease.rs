@@ -3,7 +3,6 @@
 use crate::error::RETRY_PAUSE;
 use crate::raw::ReadMode;
 use crate::{Action, Client, Compare, Error, KeyValueClient, Written};
-use quorate_core::sync::Mutex;
 use quorate_core::types::{Instant, Span};
 use quorate_kv::{
     Content, Item, KvOperation, KvOutcome, KvRefusal, LeaseId, LeaseOperation, Put, Range,
@@ -67,26 +66,44 @@ impl KeyValueClient {
 
 /// The leases that a client and its clones have asked for, and have not yet revoked.
 #[derive(Default)]
-pub(crate) struct OpenLeases(Mutex<BTreeMap<LeaseId, watch::Sender<LeaseTime>>>);
+pub(crate) struct OpenLeases {
+    times: BTreeMap<LeaseId, watch::Sender<LeaseTime>>,
+    /// A task that loses its lock through the closing will try to take it again at once, and that
+    /// new lease would outlive the client.
+    is_closing: bool,
+}
 
 impl OpenLeases {
-    pub(crate) async fn revoke_all(&self, client: &Client) {
-        let open = Vec::from_iter(self.0.lock().keys().copied());
-        let revoke = |id| revoke(KeyValueClient::new(client.clone()), id);
-        let revocations = JoinSet::from_iter(open.into_iter().map(revoke));
-        let _ = tokio::time::timeout(PATIENCE_AT_CLOSE, revocations.join_all()).await;
+    fn add(&mut self, id: LeaseId, time: watch::Sender<LeaseTime>) -> Result<(), Error> {
+        if self.is_closing {
+            return Err(Error::Closed);
+        }
+        self.times.insert(id, time);
+        Ok(())
     }
+
+    fn close(&mut self) -> Vec<LeaseId> {
+        self.is_closing = true;
+        self.times.keys().copied().collect()
+    }
+}
+
+pub(crate) async fn revoke_all(client: &Client) {
+    let open = client.leases.lock().close();
+    let revoke = |id| revoke(KeyValueClient::new(client.clone()), id);
+    let revocations = JoinSet::from_iter(open.into_iter().map(revoke));
+    let _ = tokio::time::timeout(PATIENCE_AT_CLOSE, revocations.join_all()).await;
 }
 
 async fn revoke(client: KeyValueClient, id: LeaseId) -> Result<(), Error> {
     // Another task may still hold the lease. It has to see the loss before anybody else can take
     // its lock.
     let leases = &client.client.leases;
-    if let Some(time) = leases.0.lock().get(&id) {
+    if let Some(time) = leases.lock().times.get(&id) {
         time.send_modify(|time| time.on_answer(uptime(), uptime(), Renewal::Ended));
     }
     let revoked = client.lease(LeaseOperation::Revoke(id)).await;
-    leases.0.lock().remove(&id);
+    leases.lock().times.remove(&id);
     revoked.map(drop)
 }
 
@@ -135,7 +152,7 @@ impl Lease {
         let id = LeaseId(getrandom::u64().map_err(|_| Error::Closed)?.max(1));
         let sent = uptime();
         let (published, time) = watch::channel(LeaseTime::new(sent));
-        client.client.leases.0.lock().insert(id, published.clone());
+        client.client.leases.lock().add(id, published.clone())?;
 
         // The lease may be granted even if we never see the answer, or our caller stops waiting for
         // it. So the value that revokes the lease on drop has to exist before we ask.

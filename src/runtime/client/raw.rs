@@ -55,6 +55,15 @@ pub struct RangePage {
     pub next: Option<Blob>,
 }
 
+impl RangePage {
+    pub(crate) fn of(outcome: KvOutcome) -> Result<RangePage, Error> {
+        let KvOutcome::Range { items, count, next } = outcome else {
+            return Err(Error::Unreadable);
+        };
+        Ok(RangePage { items: items.0, count, next })
+    }
+}
+
 /// Like [`Receipted`](crate::Receipted), for any operation.
 #[derive(Debug)]
 pub struct RawReceipted {
@@ -138,12 +147,8 @@ impl KeyValueClient {
     /// Reads a range of keys. If the range names a revision, the data cannot change any more, so
     /// `f + 1` matching answers are enough instead of a quorum.
     pub async fn range(&self, range: Range, how: ReadMode) -> Result<RangeRead, Error> {
-        match self.read(KvOperation::Do(Action::Range(range)), how).await? {
-            (how, KvOutcome::Range { items, count, next }) => {
-                Ok(RangeRead { found: RangePage { items: items.0, count, next }, how })
-            }
-            _ => Err(Error::Unreadable),
-        }
+        let (how, outcome) = self.read(KvOperation::Do(Action::Range(range)), how).await?;
+        Ok(RangeRead { found: RangePage::of(outcome)?, how })
     }
 
     /// Reads a key in one round trip, at a revision or else at the latest one.

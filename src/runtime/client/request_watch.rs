@@ -101,7 +101,11 @@ impl RequestWatch {
     pub async fn next(&mut self) -> Result<ChangeRequest, Error> {
         loop {
             match self.new.next().await {
-                Ok(Some(request)) => return Ok(request),
+                Ok(Some(request)) if request.awaited.contains(&self.party.to_string()) => {
+                    return Ok(request);
+                }
+                // It was closed or decided while the caller was busy with earlier ones.
+                Ok(Some(request)) => drop(self.known.remove(&request.number)),
                 Ok(None) => {
                     let listed = self.next_listed().await?;
                     self.new.numbers.extend(listed.iter().map(|request| request.number));

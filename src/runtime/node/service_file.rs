@@ -18,7 +18,10 @@ impl ServiceFile {
     /// neither has one of release 0.7.
     pub(super) fn check(data: &Path, name: &'static str) -> Result<ServiceFile, NodeError> {
         let path = data.join("service");
-        let found = std::fs::read(&path).ok();
+        let found = match std::fs::read(&path) {
+            Err(error) if path.exists() => Some(format!("an unknown one: {error}").into_bytes()),
+            found => found.ok(),
+        };
         match found.as_deref().map(<[u8]>::trim_ascii) {
             Some(found) if found != name.trim_ascii().as_bytes() => {
                 let found = found.escape_ascii().to_string();

@@ -282,6 +282,8 @@ pub struct ClientRequest {
     pub is_from_own_party: bool,
     /// Whether this replica is the primary, and so decides when the request is ordered.
     pub is_for_primary: bool,
+    /// Whether it is the application's, as opposed to an administrator's command or a health check.
+    pub is_of_application: bool,
     #[doc(hidden)]
     pub signed: Verified<Signed<Request>>,
     /// The input that has carried it, from its client or from a backup.

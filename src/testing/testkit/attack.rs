@@ -2,11 +2,12 @@
 
 use quorate_byzantine::{Behaviour, BehaviourKind};
 use quorate_core::sync::{Mutex, ignore_poison};
-use quorate_core::types::Seq;
+use quorate_core::types::{ClientId, RequestNumber, Seq};
 use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
-use quorate_message::Command;
+use quorate_message::{Command, ToClient};
 use quorate_state::clients;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, MutexGuard};
 
@@ -56,8 +57,8 @@ pub struct Faults {
 #[derive(Default)]
 pub(crate) struct CurrentFaults {
     pub(crate) attack: Option<Arc<Attack>>,
-    /// The attack waits while the testkit sends requests of its own, which could use it up.
-    pub(crate) is_attack_suspended: bool,
+    /// How many [`Suspension`]s exist.
+    pub(crate) suspensions: usize,
     pub(crate) was_corrupt: bool,
     pub(crate) was_wiped: bool,
     pub(crate) is_paused: bool,
@@ -96,6 +97,26 @@ impl Faults {
     }
 }
 
+/// Makes all attacks wait for as long as it exists. The testkit's own actions could use them up.
+pub(crate) struct Suspension(Vec<Arc<Faults>>);
+
+impl Suspension {
+    pub(crate) fn of(all: &[Arc<Faults>]) -> Suspension {
+        for faults in all {
+            faults.change(|faults| faults.suspensions += 1);
+        }
+        Suspension(all.to_vec())
+    }
+}
+
+impl Drop for Suspension {
+    fn drop(&mut self) {
+        for faults in &self.0 {
+            faults.change(|faults| faults.suspensions -= 1);
+        }
+    }
+}
+
 /// Whether a replica is serving the application, as far as the requests that it sees can tell.
 ///
 /// A deviation at any other time proves nothing about the application. For example, a primary that
@@ -104,6 +125,8 @@ impl Faults {
 pub(crate) struct Audience {
     /// The first batch that can hold the application's latest request, while it is being served.
     serving_from: Option<Seq>,
+    /// The unanswered reads that are only checks.
+    checks: BTreeSet<(ClientId, RequestNumber)>,
 }
 
 impl Audience {
@@ -121,16 +144,28 @@ impl Audience {
         }
     }
 
-    pub(crate) fn on_read(&mut self, operation: &[u8], executed: Seq) {
-        if is_of_application(operation) {
+    pub(crate) fn on_read(&mut self, read: (ClientId, RequestNumber), query: &[u8], executed: Seq) {
+        if is_of_application(query) {
             self.serving_from.get_or_insert(executed);
+        } else {
+            self.checks.insert(read);
+        }
+    }
+
+    /// Whether a correct message to a client is meant for the application.
+    pub(crate) fn on_answer(&mut self, client: ClientId, answer: &ToClient) -> bool {
+        match answer {
+            ToClient::ReadAnswer { number, .. } if self.checks.remove(&(client, *number)) => false,
+            // A gateway follows the store by itself, but it passes the changes on.
+            ToClient::Page(page) => !page.events.is_empty(),
+            _ => self.is_application(),
         }
     }
 }
 
 /// Administrators send commands, and a gateway or a health check asks for the list of clients, the
 /// revision or the size without any application. Everything else counts as the application's.
-fn is_of_application(operation: &[u8]) -> bool {
+pub(crate) fn is_of_application(operation: &[u8]) -> bool {
     let is_check = matches!(
         KvOperation::from_bytes(operation),
         Ok(KvOperation::Revision | KvOperation::Size | KvOperation::CheckRead(_))

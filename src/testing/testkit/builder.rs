@@ -201,6 +201,7 @@ impl ClusterBuilder {
             network,
             faults: (0..count).map(|_| Arc::default()).collect(),
             attacks: Vec::new(),
+            crashes: Vec::new(),
             collusion: Arc::new(Mutex::new(Collusion::new(&mut Random::new(seed)))),
             service: Arc::clone(&self.service),
             allows_divergence: self.allows_divergence,

@@ -3,7 +3,7 @@
 //! Each incoming request and each outgoing message passes through a [`Behaviour`], the latter once
 //! for each recipient. The log shows the first deviations from the protocol.
 
-use crate::attack::{Attack, Audience, Faults};
+use crate::attack::{Attack, Audience, Faults, is_of_application};
 use quorate_byzantine::{
     Behaviour, ByzantineReplica, ClientRequest, Collusion, Outbound, Postponed,
 };
@@ -106,7 +106,7 @@ impl ByzantineInterceptor {
     fn sender(&self) -> MutexGuard<'_, Sender> {
         let faults = self.faults.obey();
         let mut sender = self.sender.lock();
-        sender.is_suspended = faults.is_attack_suspended;
+        sender.is_suspended = faults.suspensions > 0;
         sender.was_corrupt = faults.was_corrupt;
         let current = sender.role.as_ref().map(|role| Arc::as_ptr(&role.attack));
         if current != faults.attack.as_ref().map(Arc::as_ptr) {
@@ -204,8 +204,8 @@ impl Role {
         if let Some(request) = request_in(input) {
             self.audience.on_request(&request.body.operations, executed);
         }
-        if let Input::Client { message: VerifiedClientMessage::Read(_, query), .. } = input {
-            self.audience.on_read(query, executed);
+        if let Input::Client { from, message: VerifiedClientMessage::Read(number, query) } = input {
+            self.audience.on_read((from.client, *number), query, executed);
         }
         // A backup usually learns of a request from the primary's proposal.
         if let Input::Peer { message, .. } = input
@@ -253,6 +253,7 @@ impl Sender {
             is_from_own_party: party.is_some() && party.as_ref() == own.map(|own| &own.name),
             party: party.map(|party| party.to_string()),
             is_for_primary: replica.epoch().committee().primary(replica.view()) == replica.id(),
+            is_of_application: signed.body.operations.iter().any(|bytes| is_of_application(bytes)),
             signed: signed.clone(),
             // A tick does no harm, and stands in for the request if the behaviour keeps that.
             input: Box::new(std::mem::replace(input, Input::Tick)),
@@ -265,7 +266,7 @@ impl Sender {
             successes => successes > earlier_successes,
         };
         if has_deviated {
-            self.deviate(|| format!("dropped, delayed or reordered a request of client {client}"));
+            self.deviate(format!("dropped, delayed or reordered a request of client {client}"));
         }
 
         if !handled.is_empty() {
@@ -288,7 +289,7 @@ impl Sender {
         self.replica.wakes_at = behaviour.next().unwrap_or(Instant(u64::MAX));
         for (to, message) in delayed {
             let sent = [describe_message(&message)];
-            self.deviate(|| describe_change(&format!("replica {to}"), "nothing", &sent));
+            self.deviate(describe_change(&format!("replica {to}"), "nothing", &sent));
             send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
         }
         self.take_postponed(None);
@@ -307,7 +308,7 @@ impl Sender {
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_message).collect();
             let honest = describe_message(&message);
-            self.deviate(|| describe_change(&format!("replica {to}"), &honest, &sent));
+            self.deviate(describe_change(&format!("replica {to}"), &honest, &sent));
         }
         for message in sent {
             send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
@@ -323,11 +324,13 @@ impl Sender {
     ) {
         let outbound =
             Outbound { sender: &mut self.replica, to: to.client, message: message.clone() };
-        let sent = self.role.as_mut().expect("it is byzantine").behaviour.on_reply(outbound);
+        let role = self.role.as_mut().expect("it is byzantine");
+        let is_met = role.audience.on_answer(to.client, &message);
+        let sent = role.behaviour.on_reply(outbound);
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_reply).collect();
             let honest = describe_reply(&message);
-            self.deviate(|| describe_change(&format!("client {}", to.client), &honest, &sent));
+            self.count(is_met, describe_change(&format!("client {}", to.client), &honest, &sent));
         }
         for message in sent {
             send(Outgoing::Client(to, message));
@@ -347,16 +350,22 @@ impl Sender {
         }
     }
 
+    /// Counts a deviation that no client sees directly.
+    fn deviate(&mut self, description: String) {
+        let is_met = self.role.as_ref().is_some_and(|role| role.audience.is_application());
+        self.count(is_met, description);
+    }
+
     /// Counts a deviation, and logs it if it is one of the first.
-    fn deviate(&mut self, describe: impl FnOnce() -> String) {
-        let Some(Role { attack, audience, .. }) = &self.role else { return };
-        if audience.is_application() && attack.met() == 0 {
+    fn count(&mut self, is_met: bool, description: String) {
+        let Some(Role { attack, .. }) = &self.role else { return };
+        if is_met && attack.met() == 0 {
             tracing::warn!("{MET}");
         }
-        attack.count(audience.is_application());
+        attack.count(is_met);
         if self.logged < MAX_LOGGED {
             self.logged += 1;
-            tracing::warn!("{DEVIATION}{}", describe());
+            tracing::warn!("{DEVIATION}{description}");
         }
     }
 }

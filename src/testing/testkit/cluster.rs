@@ -1,7 +1,7 @@
 //! A cluster in this process. Its nodes use real files, sockets and threads, in a temporary
 //! directory and on local ports.
 
-use crate::attack::{Attack, CurrentFaults, Faults};
+use crate::attack::{Attack, CurrentFaults, Faults, Suspension};
 use crate::byzantine::ByzantineInterceptor;
 use crate::governance::Administrators;
 use crate::witness::{Witness, WitnessAt};
@@ -14,7 +14,7 @@ use quorate_core::name::Name;
 use quorate_core::sync::Mutex;
 use quorate_core::types::Committee;
 use quorate_node::internal::ReplicaConfig;
-use quorate_node::{Node, NodeBuilder, NodeError, NodeStatus};
+use quorate_node::{Node, NodeBuilder, NodeStatus};
 use quorate_state::{Policy, RawService};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -39,6 +39,8 @@ pub struct Cluster {
     pub(crate) faults: Vec<Arc<Faults>>,
     /// Every attack since the start, with its replica.
     pub(crate) attacks: Vec<(u16, Arc<Attack>)>,
+    /// The replicas that had stopped by themselves when the test killed them.
+    pub(crate) crashes: Vec<Finding>,
     pub(crate) collusion: Arc<Mutex<Collusion>>,
     pub(crate) service: Arc<dyn RawService>,
     pub(crate) allows_divergence: bool,
@@ -68,17 +70,19 @@ impl Cluster {
     /// | [`Finding::Idle`] | a byzantine replica has not dropped, changed, delayed or added a message while it served the application | [`ClusterBuilder::allow_idle`] |
     /// | [`Finding::Crashed`] | a replica has stopped by itself, e.g. because the service panicked | |
     pub async fn shutdown(mut self) -> Result<(), ClusterError> {
-        let mut findings = Vec::new();
-        for id in self.ids() {
-            self.resume(id)?;
-        }
+        let mut findings = std::mem::take(&mut self.crashes);
         for (id, attack) in self.attacks.clone().into_iter().filter(|_| !self.allows_idle) {
             let is_current = |faults: &CurrentFaults| {
-                faults.attack.as_ref().is_some_and(|current| Arc::ptr_eq(current, &attack))
+                !faults.is_paused
+                    && faults.attack.as_ref().is_some_and(|current| Arc::ptr_eq(current, &attack))
             };
             let is_running = self.nodes.contains_key(&id) && self.has_fault(id, is_current);
             let find = move || verdict::find_idle(id, attack.kind, is_running, || attack.met() > 0);
             findings.extend(unblock(find).await);
+        }
+        // Only now, because a paused liar would otherwise lie to an application that has gone.
+        for id in self.ids() {
+            self.resume(id)?;
         }
         if !self.allows_divergence {
             // We give lagging replicas time to catch up before we compare states. If a replica
@@ -88,14 +92,10 @@ impl Cluster {
         }
         while let Some((replica, node)) = self.nodes.pop_first() {
             if let Err(error) = node.stop().await {
-                let cause = match error {
-                    NodeError::Bug => "see the panic above, e.g. of its behaviour".to_owned(),
-                    error => error.to_string(),
-                };
                 // If a byzantine replica has crashed, that explains why it never misbehaved, so we
                 // report only the crash.
                 findings.retain(|found| !matches!(found, Finding::Idle { replica: idle, .. } if *idle == replica));
-                findings.push(Finding::Crashed { replica, cause });
+                findings.push(Finding::of_crash(replica, &error));
             }
         }
         findings.extend(self.take_divergence());
@@ -237,19 +237,12 @@ impl Cluster {
         change: impl AsyncFnOnce(Administrators) -> Result<(), ClusterError>,
     ) -> Result<(), ClusterError> {
         let administrators = Administrators::connect(&self.layout, &self.parties).await?;
-        self.suspend_attacks(true);
+        let _suspension = Suspension::of(&self.faults);
         let changed = change(administrators).await;
         // A slow replica would otherwise meet the set-up's last batch when it is byzantine again.
         let working = self.witnesses_of(self.working());
         unblock(move || verdict::catch_up(&working)).await;
-        self.suspend_attacks(false);
         changed
-    }
-
-    fn suspend_attacks(&self, are_suspended: bool) {
-        for faults in &self.faults {
-            faults.change(|faults| faults.is_attack_suspended = are_suspended);
-        }
     }
 }
 
@@ -349,7 +342,7 @@ impl Cluster {
     }
 
     fn correct_among(&self, mut ids: Vec<u16>) -> BTreeMap<u16, WitnessAt> {
-        ids.retain(|id| !self.has_fault(*id, |faults| faults.was_corrupt));
+        ids.retain(|id| !self.has_fault(*id, |faults| faults.attack.is_some()));
         self.witnesses_of(ids)
     }
 

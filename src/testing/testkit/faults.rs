@@ -1,11 +1,12 @@
 //! The faults that a test can cause at any moment.
 
-use crate::attack::{Attack, CurrentFaults};
-use crate::{Cluster, ClusterError, Network};
+use crate::attack::{Attack, CurrentFaults, Suspension};
+use crate::{Cluster, ClusterError, Finding, Network};
 use quorate_byzantine::{Behaviour, find_behaviour};
 use quorate_node::NodeStatus;
 use quorate_node::internal::ReplicaConfig;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// # Faults
 impl Cluster {
@@ -42,8 +43,9 @@ impl Cluster {
     }
 
     /// Makes a replica the primary, by restarting each primary before it as a rolling upgrade would.
-    /// All replicas must be running.
+    /// All replicas must be running. Byzantine ones behave honestly meanwhile.
     pub async fn make_primary(&mut self, id: u16) -> Result<(), ClusterError> {
+        let _suspension = Suspension::of(&self.faults);
         loop {
             let primary = self.wait_for(id, |status| status.active).await?.primary;
             if primary == id {
@@ -79,7 +81,10 @@ impl Cluster {
     /// recovers from whatever it had written to its disk.
     pub async fn kill(&mut self, id: u16) -> Result<(), ClusterError> {
         let faults = self.faults_of(id)?;
-        let Some(node) = self.nodes.remove(&id) else { return Ok(()) };
+        let Some(mut node) = self.nodes.remove(&id) else { return Ok(()) };
+        if let Ok(error) = tokio::time::timeout(Duration::ZERO, node.ended()).await {
+            self.crashes.push(Finding::of_crash(id, &error));
+        }
         faults.change(|faults| faults.is_killed = true);
         // The node reports that its threads have ended by themselves, which is what we asked for.
         let _ = node.stop().await;

@@ -8,6 +8,7 @@
 
 use crate::witness::WitnessAt;
 use quorate_byzantine::{BehaviourKind, Trigger};
+use quorate_node::NodeError;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -57,6 +58,16 @@ pub enum Finding {
         /// Its error.
         cause: String,
     },
+}
+
+impl Finding {
+    pub(crate) fn of_crash(replica: u16, error: &NodeError) -> Finding {
+        let cause = match error {
+            NodeError::Bug => "see the panic above, e.g. of its behaviour".to_owned(),
+            error => error.to_string(),
+        };
+        Finding::Crashed { replica, cause }
+    }
 }
 
 /// Waits until all these replicas have executed every batch whose results a client might have seen

@@ -356,18 +356,27 @@ fn resident_memory(process: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse().expect("a number")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn closing_a_client_releases_its_locks_whether_they_are_held_or_dropped() {
     const HOUR: Duration = Duration::from_secs(3_600);
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let client = cluster.client(0).await;
     let held = client.lock("held", "", HOUR).await.expect("the lock");
     drop(client.lock("dropped", "", HOUR).await.expect("the lock"));
+    // A leader campaigns again as soon as it has lost its lock.
+    let leader = client.clone();
+    let mut leading = client.lock("led", "", HOUR).await;
+    tokio::spawn(async move {
+        while let Ok(lock) = leading {
+            lock.lost().await;
+            leading = leader.lock("led", "", HOUR).await;
+        }
+    });
     client.close().await;
     assert!(!held.lease().is_held(), "another task must not go on using the lock");
 
     let next = cluster.client(1).await;
-    for name in ["held", "dropped"] {
+    for name in ["held", "dropped", "led"] {
         within("the next client gets the lock", next.lock(name, "", HOUR)).await.expect("the lock");
     }
 }

@@ -82,7 +82,11 @@ fn receipt_proves_only_what_was_executed() {
     assert!(!proves(&refused, Question::operation()));
     assert!(proves(&refused, Question::refusal()));
     assert!(!proves(&unmatched, Question::change("a").value("1")));
-    for unfit in [Question::operation().value("paid"), Question::refusal().party("No Name")] {
+    for unfit in [
+        Question::operation().value("paid"),
+        Question::refusal().party("No Name"),
+        Question::change("invoice").value("owed").value("paid"),
+    ] {
         let error = verifier.verify(&written, &unfit).expect_err("it would check nothing");
         assert!(matches!(error, VerifyError::InvalidQuestion(_)), "{error}");
     }

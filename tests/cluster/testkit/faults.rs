@@ -1,7 +1,7 @@
 //! The faults that a test can cause, and whether the verdict counts an attack.
 
 use super::TestResult;
-use quorate_client::{KeyValueClient, TypedClient};
+use quorate_client::{KeyRange, KeyValueClient, TypedClient};
 use quorate_service::{Caller, Context, Data, Service, Snapshot};
 use quorate_testkit::unstable::{
     Behaviour, ByzantineReplica, ClientRequest, Outbound, OutboundReply, Span, ToClient,
@@ -221,4 +221,45 @@ async fn own_behaviour_forges_and_delays_a_typed_response() -> TestResult {
             return Ok(cluster.shutdown().await?);
         }
     }
+}
+
+#[tokio::test]
+async fn liar_that_is_paused_throughout_is_idle() -> TestResult {
+    let mut cluster = parties().start().await?;
+    cluster.pause(2)?;
+    cluster.corrupt(2, "client-liar").await?;
+    let client = cluster.key_value().await?;
+    client.put("price", "42").await?;
+    let verdict = cluster.shutdown().await.expect_err("it has said nothing");
+    assert!(verdict.to_string().contains("never deviated"), "{verdict}");
+    Ok(())
+}
+
+/// Withholds the answers to reads, and the changes of watched keys.
+struct Withhold;
+
+impl Behaviour for Withhold {
+    fn on_reply(&mut self, Outbound { message, .. }: OutboundReply) -> Vec<ToClient> {
+        let is_withheld = matches!(message, ToClient::ReadAnswer { .. } | ToClient::Page(_));
+        if is_withheld { vec![] } else { vec![message] }
+    }
+}
+
+#[tokio::test]
+async fn attack_on_a_watch_counts_but_one_on_a_check_does_not() -> TestResult {
+    let mut cluster = parties().start().await?;
+    cluster.corrupt_with(2, || Box::new(Withhold))?;
+    let client = cluster.key_value().await?;
+    client.put("price", "42").await?;
+    client.revision().await?;
+    client.put("price", "43").await?;
+    cluster.catch_up().await?;
+    assert_eq!(cluster.deviations(2), 0);
+
+    let mut watch = client.watch_after(KeyRange::all(), 1);
+    while cluster.deviations(2) == 0 {
+        watch.next().await?;
+        client.put("price", "44").await?;
+    }
+    Ok(cluster.shutdown().await?)
 }

@@ -178,3 +178,29 @@ async fn mistakes_in_the_options_are_explained() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[tokio::test]
+async fn killing_a_replica_does_not_hide_its_crash() -> TestResult {
+    let mut cluster = flawed().allow_divergence().start().await?;
+    let client = TypedClient::<Flawed>::new(cluster.client().await?);
+    client.execute(&Operation::Panic).await?.expect("three replicas have executed it");
+    let has_crashed = |id| std::net::TcpStream::connect(cluster.nodes()[&id].address()).is_err();
+    crate::support::until("a replica has crashed", async || (0..4).any(has_crashed)).await;
+    for id in 0..4 {
+        cluster.kill(id).await?;
+    }
+    assert!(matches!(only_finding(cluster).await, Finding::Crashed { .. }));
+    Ok(())
+}
+
+#[tokio::test]
+async fn replicas_that_are_honest_again_are_compared() -> TestResult {
+    let mut cluster = flawed().allow_idle().start().await?;
+    for id in 0..4 {
+        cluster.corrupt(id, "client-denier").await?;
+        cluster.make_honest(id)?;
+    }
+    execute(&cluster, Operation::Diverge).await?;
+    assert!(matches!(only_finding(cluster).await, Finding::Diverged { .. }));
+    Ok(())
+}

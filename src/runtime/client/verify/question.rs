@@ -19,6 +19,8 @@ pub struct Question {
     /// cannot fail.
     consent: Option<Vec<String>>,
     party: Option<String>,
+    /// Whether a condition was given twice, so that one of the two would go unchecked.
+    has_repetition: bool,
 }
 
 impl Question {
@@ -56,7 +58,7 @@ impl Question {
 
     /// Requires that the key has, or was given, this value.
     pub fn value(mut self, value: impl AsRef<[u8]>) -> Question {
-        self.options.value = Some(value.as_ref().into());
+        self.has_repetition |= self.options.value.replace(value.as_ref().into()).is_some();
         self
     }
 
@@ -77,29 +79,33 @@ impl Question {
     /// Accepts the consent of this many of the [named parties](Question::consent_of), which is what a
     /// consent policy promises.
     pub fn needed(mut self, count: usize) -> Question {
-        self.options.needed = Some(count);
+        self.has_repetition |= self.options.needed.replace(count).is_some();
         self
     }
 
     /// Requires that this party has made the change, or has sent the operation that was refused.
     /// Under a consent policy, that is the last approver.
-    pub fn party(self, party: impl Into<String>) -> Question {
-        Question { party: Some(party.into()), ..self }
+    pub fn party(mut self, party: impl Into<String>) -> Question {
+        self.has_repetition |= self.party.replace(party.into()).is_some();
+        self
     }
 
     /// Requires that the change was made at this revision.
     pub fn revision(mut self, revision: u64) -> Question {
-        self.options.revision = Some(revision);
+        self.has_repetition |= self.options.revision.replace(revision).is_some();
         self
     }
 
     fn new(kind: QuestionKind, key: Option<&[u8]>, max_age: Option<Duration>) -> Question {
         let key = key.map(Into::into);
         let options = QuestionOptions { key, max_age, ..QuestionOptions::default() };
-        Question { kind, options, consent: None, party: None }
+        Question { kind, options, consent: None, party: None, has_repetition: false }
     }
 
     pub(super) fn to_raw(&self) -> Result<raw::Question, VerifyError> {
+        if self.has_repetition {
+            return Err(invalid("the question has the same condition twice: ask two questions"));
+        }
         let parse = |party: &String| party.parse().map_err(invalid);
         let consent = self.consent.as_ref().map(|parties| parties.iter().map(parse).collect());
         let options = QuestionOptions {

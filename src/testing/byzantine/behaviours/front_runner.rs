@@ -11,9 +11,12 @@ use std::collections::BTreeMap;
 /// the primary after half as long again.
 const HOLD: Span = Span::seconds(1);
 
+/// How long we recognise a request that has been released.
+const MEMORY: Span = Span::seconds(30);
+
 #[derive(Default)]
 pub(super) struct FrontRunner {
-    /// When each request of another party is due. A request arrives several times, because its
+    /// When each request is due. A request arrives several times, because its
     /// client repeats it and the backups forward it.
     due: BTreeMap<(ClientId, SessionId, RequestNumber), Instant>,
     overtakings: u64,
@@ -26,15 +29,18 @@ impl Behaviour for FrontRunner {
         request: ClientRequest,
     ) -> Vec<ClientRequest> {
         let now = replica.now;
-        if !request.is_for_primary {
+        if !request.is_for_primary || !request.is_of_application {
             return vec![request];
         }
-        if request.is_from_own_party {
-            self.overtakings += u64::from(self.due.values().any(|due| *due > now));
-            return vec![request];
-        }
+        self.due.retain(|_, due| now.since(*due) < MEMORY);
         let body = request.body();
-        let due = self.due.entry((body.client, body.session, body.first)).or_insert(now.plus(HOLD));
+        let id = (body.client, body.session, body.first);
+        if request.is_from_own_party {
+            let is_new = self.due.insert(id, now).is_none();
+            self.overtakings += u64::from(is_new && self.due.values().any(|due| *due > now));
+            return vec![request];
+        }
+        let due = self.due.entry(id).or_insert(now.plus(HOLD));
         replica.handle_later(due.since(now), request);
         vec![]
     }
