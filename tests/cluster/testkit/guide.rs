@@ -33,7 +33,7 @@ async fn price_paid(
     let acme = cluster.party("acme").await?;
     let dune = cluster.party("dune").await?;
 
-    // It counts as a deviation only if dune has really overtaken acme, so we repeat until it has.
+    // `deviations` counts the attacks that have worked. We repeat until dune has overtaken acme.
     loop {
         dune.put("dune/price", "10").await?;
         let seen = acme.get("dune/price").await?.item.expect("a price");
