@@ -45,10 +45,12 @@ pub struct Items {
     has_failed: bool,
     /// The read in progress for the next page. We store it here so that it continues if the caller
     /// drops the future that waits for it.
-    open: Option<Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>>,
+    open: Option<OpenRead>,
 }
 
 quorate_core::debug_as_name!(Items);
+
+type OpenRead = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 
 struct Page {
     revision: u64,
