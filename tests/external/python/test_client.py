@@ -225,7 +225,7 @@ def test_fixture_fails_a_test_in_which_a_correct_replica_has_crashed(pytester):
 def test_attack_that_only_the_set_up_has_met_does_not_count(quorate):
     quorate.govern("policy", "set", "names/", "owned")
     assert quorate._call("GET", "faults")["replicas"][0]["deviations"] > 0
-    quorate.client("bolt").put("names/shop", "bolt")
+    quorate.client("bolt").put("bolt/price", "42")
     quorate.heal()
     with pytest.raises(AssertionError, match="corrupt the replica after the set-up"):
         quorate.require_verdict()
