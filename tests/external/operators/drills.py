@@ -76,11 +76,13 @@ def volume(story, *parties):
 
 
 def fill_volume(host):
-    host.run(f"cat /dev/zero >>{VOLUME}/junk 2>/dev/null || true")
+    """Like a runaway program, this also takes any space that the replica frees later by deleting old files."""
+    fill = f"cat /dev/zero >>{VOLUME}/junk 2>/dev/null || true"
+    host.run(f"{fill}; systemd-run --unit runaway --collect sh -c 'while sleep 0.1; do {fill}; done'")
 
 
 def empty_volume(host):
-    host.run(f"rm {VOLUME}/junk")
+    host.run(f"systemctl stop runaway && rm {VOLUME}/junk")
 
 
 def cut_links(action, hosts, other_hosts):
@@ -290,8 +292,14 @@ def fill_a_disk(story):
         cora.host.run(f"fallocate --length 600M {VOLUME}/junk")
         expect_alert(cora.monitor, "QuorateDiskNearlyFull warning")
         fill_volume(cora.host)
-        # The log has reserved some space in advance.
-        write_values(story, "acme/large", count=40, kilobytes=1000)
+
+        def use_up_reserve():
+            # The log has reserved some space in advance.
+            write_values(story, "acme/large", count=10, kilobytes=1000)
+            readiness = cora.host.run(f"curl -s '{cora.host.address}:7200/readyz?verbose'")
+            return "cannot write" not in readiness and readiness
+
+        wait_until("the replica cannot write", use_up_reserve)
         expect_alert(cora.monitor, "QuorateReplicaNotReady critical")
         story.expect_missing_replica("cora")
         story.runbook().follow("Full or read-only disk", by_hand=lambda: empty_volume(cora.host))
