@@ -59,8 +59,8 @@ macro_rules! debug_as_name {
     };
 }
 
-/// Implements `Debug` like `Display`. A `main` function or a test that returns an error prints it with
-/// `Debug`, and its reader needs the message.
+/// Implements `Debug` like `Display`. A `main` function or a test that returns an error prints it
+/// with `Debug`, and its reader needs the message.
 #[macro_export]
 macro_rules! debug_as_display {
     ($name:ident) => {

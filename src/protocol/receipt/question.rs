@@ -137,17 +137,6 @@ impl ExpectedValue {
         self
     }
 
-    /// Requires what a consent policy promises: that at least `needed` of these parties have
-    /// consented. This replaces any consent that was required before.
-    #[must_use]
-    pub fn with_consent_of_any(
-        self,
-        needed: usize,
-        parties: impl IntoIterator<Item = Name>,
-    ) -> ExpectedValue {
-        ExpectedValue { consent: RequiredConsent::of(parties, Some(needed)), ..self }
-    }
-
     /// Also requires that this party has made the change.
     #[must_use]
     pub fn with_party(self, party: Name) -> ExpectedValue {

@@ -78,8 +78,8 @@ pub struct Expiry {
 /// do not work. Malformed input never reaches the service. That includes trailing bytes, and values
 /// that are nested more than 64 levels deep.
 pub trait Service: Send + Sync + 'static {
-    /// The name of the service. A replica refuses to start with the data of a service that has another
-    /// name, and `status` points out a replica that runs one.
+    /// The name of the service. A replica refuses to start with the data of a service that has
+    /// another name, and `status` points out a replica that runs one.
     const NAME: &'static str;
     /// The version of your code, usually `env!("CARGO_PKG_VERSION")`. `status` shows it for each
     /// replica, so that you can tell when all of them are upgraded.

@@ -142,7 +142,8 @@ impl<'a> RawSnapshot<'a> {
         Some((record, entry.changed))
     }
 
-    /// The owner of a client. It never changes, so looking it up counts neither as work nor as a read.
+    /// The owner of a client. It never changes, so looking it up counts neither as work nor as a
+    /// read.
     pub fn owner_of(&self, client: ClientId) -> Option<crate::Owner> {
         clients::client_in(self.tree, client).map(|record| record.owner)
     }

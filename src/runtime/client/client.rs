@@ -64,8 +64,8 @@ impl Client {
     /// Closes the client and all its clones. Requests in progress fail with [`Error::Closed`].
     ///
     /// First, this revokes the client's leases, and thereby releases its locks, so that the next
-    /// holder need not wait for them to expire. That includes the leases that you have just dropped.
-    /// If the cluster does not answer within three seconds, they are left to expire.
+    /// holder need not wait for them to expire. That includes the leases that you have just
+    /// dropped. If the cluster does not answer within three seconds, they are left to expire.
     pub async fn close(self) {
         lease::revoke_all(&self).await;
         let (done, closed) = oneshot::channel();
@@ -76,8 +76,9 @@ impl Client {
     }
 
     /// How many wrong answers each replica has given to this client and its clones, by the
-    /// replica's name, which is usually that of its party. The other replicas outvoted these answers, so the client never returned them. Replicas that
-    /// gave no wrong answer are not listed.
+    /// replica's name, which is usually that of its party. The other replicas outvoted these
+    /// answers, so the client never returned them. Replicas that gave no wrong answer are not
+    /// listed.
     ///
     /// This assumes that all Quorate releases in the cluster execute requests in the same way. If
     /// they don't, the replicas split into groups with different results, and this method lists the

@@ -32,7 +32,8 @@ impl KeyValueClient {
         self.decide(ConsentOperation::Approve(number)).await
     }
 
-    /// Like [`KeyValueClient::approve`], with a receipt. That of the last approval proves the change.
+    /// Like [`KeyValueClient::approve`], with a receipt. That of the last approval proves the
+    /// change.
     pub async fn approve_with_receipt(
         &self,
         number: u64,
@@ -151,8 +152,8 @@ pub struct Edit {
     pub key: Bytes,
     /// The new value, or `None` to delete the key.
     pub value: Option<Bytes>,
-    /// The revision at which the key must have been modified last, or 0 if it must not exist. If you
-    /// leave this out, the store fills it in when the request is opened.
+    /// The revision at which the key must have been modified last, or 0 if it must not exist. If
+    /// you leave this out, the store fills it in when the request is opened.
     pub replaces: Option<u64>,
 }
 

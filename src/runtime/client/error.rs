@@ -64,12 +64,13 @@ impl fmt::Display for DisconnectedReplicas {
 
 /// Why a request or read failed, or why its outcome is unknown.
 ///
-/// Its `Debug` output is the same message as its `Display` output, so you can return it from `main`.
+/// Its `Debug` output is the same message as its `Display` output, so you can return it from
+/// `main`.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The store refused the operation, and [`Error::refusal`] says why. The operation had no effect,
-    /// except after [`Refusal::ResultTooLarge`].
+    /// The store refused the operation, and [`Error::refusal`] says why. The operation had no
+    /// effect, except after [`Refusal::ResultTooLarge`].
     #[error("the service refused the operation: {0}")]
     Refused(#[doc(hidden)] KvRefusal),
     /// The operation may have been executed, or may still be. Do not treat this as a failure.
@@ -146,8 +147,8 @@ pub enum Refusal {
     RateLimited(Duration),
     /// The operation was executed, but its result was too large to return.
     ResultTooLarge,
-    /// Any other reason, such as an empty key or a transaction with too many actions. Later releases
-    /// may give some of these reasons a variant of their own.
+    /// Any other reason, such as an empty key or a transaction with too many actions. Later
+    /// releases may give some of these reasons a variant of their own.
     Other,
 }
 

@@ -50,9 +50,9 @@ impl KeyValueClient {
 
     /// Reads the latest value of a key.
     ///
-    /// This takes two round trips to the replicas: one to learn the latest revision, and one to read
-    /// the key at that revision. To read several keys, call [`KeyValueClient::get_at`] with the
-    /// revision of the first, which also gives you values that belong together.
+    /// This takes two round trips to the replicas: one to learn the latest revision, and one to
+    /// read the key at that revision. To read several keys, call [`KeyValueClient::get_at`] with
+    /// the revision of the first, which also gives you values that belong together.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Found, Error> {
         self.find(Range::of(KeyRange::single(key))).await
     }
@@ -134,7 +134,8 @@ impl KeyValueClient {
     /// Returns that revision, too.
     pub(crate) async fn read_page(&self, range: Range) -> Result<(u64, RangePage), Error> {
         // The answer to a quorum read has no revision, or the replicas' answers would differ
-        // whenever any key changed. So we find the latest revision first, and then read at that one.
+        // whenever any key changed. So we find the latest revision first, and then read at that
+        // one.
         let revision = if range.revision == 0 { self.revision().await? } else { range.revision };
         match self.range(Range { revision, ..range.clone() }, ReadMode::Quorum).await {
             // The store was compacted between our two requests. That could happen again and again,

@@ -10,8 +10,8 @@
 #![doc = include_str!("examples/greeting.rs")]
 //! ```
 //!
-//! The guide `docs/guides/rust.md` walks through the client, and `examples/job_queue.rs` is a complete
-//! application.
+//! The guide `docs/guides/rust.md` walks through the client, and `examples/job_queue.rs` is a
+//! complete application.
 //!
 //! | to | use |
 //! | --- | --- |
@@ -28,8 +28,8 @@
 //! | learn which replicas have lied | [`Client::wrong_answers`] |
 //! | call another service than the key-value store | [`TypedClient`] |
 //!
-//! Keys and values are bytes: pass a `&str`, a `String`, a `&[u8]` or a `Vec<u8>`. They come back as
-//! [`Bytes`]. Every error prints its problem, its cause and its fix, also if `main` returns it.
+//! Keys and values are bytes: pass a `&str`, a `String`, a `&[u8]` or a `Vec<u8>`. They come back
+//! as [`Bytes`]. Every error prints its problem, its cause and its fix, also if `main` returns it.
 //!
 //! Any number of requests may be in progress on a client. Dropping a request's future only stops
 //! waiting for the result. It does not cancel the request, so the operation may still be executed.
@@ -49,8 +49,8 @@
 //! Everything that is documented here follows semantic versioning, and hidden items do not. Results
 //! and errors are `non_exhaustive`, so that any release can add a field or a variant.
 //!
-//! The crate works with any compatible release of Tokio and of its other dependencies, except for the
-//! libraries that decide what is valid. It requires exact versions of those: `bincode`,
+//! The crate works with any compatible release of Tokio and of its other dependencies, except for
+//! the libraries that decide what is valid. It requires exact versions of those: `bincode`,
 //! `bincode_derive`, `curve25519-dalek` and `ed25519-zebra`. None of them appears in its API.
 //!
 //! # Unknown outcomes
@@ -60,8 +60,8 @@
 //! The client will not report the outcome later.
 //!
 //! To find out what happened, wait for all earlier requests on the same client to return, and then
-//! send an *ordered* read ([`KeyValueClient::get_ordered`], [`TypedClient::query_ordered`]). If the operation
-//! was not executed before that read, it never will be.
+//! send an *ordered* read ([`KeyValueClient::get_ordered`], [`TypedClient::query_ordered`]). If the
+//! operation was not executed before that read, it never will be.
 //!
 //! This works because an ordered read tells the cluster that the client has finished with all
 //! requests before the oldest one still in progress. An ordinary quorum read does not settle the

@@ -1,7 +1,7 @@
 //! The store in its own, frozen types, for Quorate's gateway, command line and console.
 //!
-//! These tools pass results on without looking up names, and use operations that applications do not
-//! need. The client's documented methods are built on the ones here.
+//! These tools pass results on without looking up names, and use operations that applications do
+//! not need. The client's documented methods are built on the ones here.
 
 use crate::health::current_epoch;
 use crate::{Client, Error, KeyValueClient};
@@ -19,8 +19,8 @@ use quorate_state::KeyRange;
 /// How a read is performed. Both modes return the latest data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadMode {
-    /// Asks the replicas directly, and returns the latest value once a quorum of them agrees (RD-2).
-    /// A read at a given revision needs only `f + 1` matching answers (RD-9).
+    /// Asks the replicas directly, and returns the latest value once a quorum of them agrees
+    /// (RD-2). A read at a given revision needs only `f + 1` matching answers (RD-9).
     Quorum,
     /// Sends the read through consensus like a write, which is slower (RD-1).
     Ordered,

@@ -62,8 +62,8 @@ impl ChangeRequests {
 }
 
 impl KeyValueClient {
-    /// Lists the change requests that the client is allowed to see. The list includes closed requests
-    /// for as long as the store keeps them.
+    /// Lists the change requests that the client is allowed to see. The list includes closed
+    /// requests for as long as the store keeps them.
     pub async fn change_requests(&self) -> Result<ChangeRequests, Error> {
         let all = self.raw_change_requests().await?;
         let numbers = all.iter().map(|request| request.number).collect();
@@ -94,8 +94,8 @@ impl RequestWatch {
         RequestWatch { known: numbers.into_iter().collect(), ..self }
     }
 
-    /// Waits for the next request that needs the party's consent. A request is returned again if the
-    /// party's consent to it lapses, for example because the client that gave it was revoked.
+    /// Waits for the next request that needs the party's consent. A request is returned again if
+    /// the party's consent to it lapses, for example because the client that gave it was revoked.
     ///
     /// This method keeps waiting during an outage, and is cancel-safe.
     pub async fn next(&mut self) -> Result<ChangeRequest, Error> {

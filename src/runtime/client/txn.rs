@@ -84,7 +84,8 @@ impl Txn<'_> {
     }
 }
 
-/// A step of a transaction. To attach a key to a lease, use [`Lease::attached`](crate::Lease::attached).
+/// A step of a transaction. To attach a key to a lease, use
+/// [`Lease::attached`](crate::Lease::attached).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Action(pub(crate) raw::Action);
 

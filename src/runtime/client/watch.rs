@@ -80,7 +80,8 @@ type OpenRequest = Pin<Box<dyn Future<Output = Result<Fetched, Error>> + Send>>;
 ///
 /// During an outage of the cluster, the watch keeps waiting. It ends after its first error.
 /// [`Refusal::Compacted`](crate::Refusal::Compacted) means that changes which the watch had not
-/// received yet were deleted from the history. In that case, read the keys again and start a new watch.
+/// received yet were deleted from the history. In that case, read the keys again and start a new
+/// watch.
 ///
 /// A watch is also a [`Stream`], for use with crates such as `futures`.
 ///

@@ -157,8 +157,8 @@ impl ByzantineReplica {
         self.postponed.push((delay, Postponed::Request(request)));
     }
 
-    /// Sends a message after a delay, to the client for which [`Behaviour::on_reply`] was called. It
-    /// has no effect in any other method.
+    /// Sends a message after a delay, to the client for which [`Behaviour::on_reply`] was called.
+    /// It has no effect in any other method.
     pub fn reply_later(&mut self, delay: Span, message: ToClient) {
         self.postponed.push((delay, Postponed::Reply(message)));
     }
@@ -272,8 +272,8 @@ pub struct Outbound<'a, To = ReplicaId, Message = PeerMessage> {
 /// An [`Outbound`] message to a client.
 pub type OutboundReply<'a> = Outbound<'a, ClientId, ToClient>;
 
-/// A client's signed request, on its way to a byzantine replica's correct code. You cannot change it,
-/// because the other replicas would notice that its client never signed it.
+/// A client's signed request, on its way to a byzantine replica's correct code. You cannot change
+/// it, because the other replicas would notice that its client never signed it.
 #[derive(Clone, Debug)]
 pub struct ClientRequest {
     /// The party of its client, if that has one.
@@ -314,8 +314,9 @@ pub trait Behaviour: Send {
         vec![request]
     }
 
-    /// How often the attack has achieved its aim, if holding back a request is only its preparation.
-    /// A test's verdict then counts these in place of the requests that were dropped or delayed.
+    /// How often the attack has achieved its aim, if holding back a request is only its
+    /// preparation. A test's verdict then counts these in place of the requests that were dropped
+    /// or delayed.
     fn successes(&self) -> Option<u64> {
         None
     }

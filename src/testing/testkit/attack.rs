@@ -88,8 +88,8 @@ impl Faults {
         let is_frozen = |faults: &mut CurrentFaults| faults.is_paused && !faults.is_killed;
         let faults = ignore_poison(self.changed.wait_while(self.current.lock(), is_frozen));
         if faults.is_killed {
-            // As in a crash, the replica gets no chance to finish its step or to sync its log. Unlike
-            // a panic, this prints nothing.
+            // As in a crash, the replica gets no chance to finish its step or to sync its log.
+            // Unlike a panic, this prints nothing.
             drop(faults);
             std::panic::resume_unwind(Box::new(()));
         }

@@ -79,9 +79,9 @@ impl ClusterBuilder {
         self
     }
 
-    /// Makes a replica misbehave in the named way from its start; [`Cluster::corrupt`] does so later.
-    /// `docs/reference/behaviours.md` lists the behaviours. All byzantine replicas of the cluster
-    /// collude.
+    /// Makes a replica misbehave in the named way from its start; [`Cluster::corrupt`] does so
+    /// later. `docs/reference/behaviours.md` lists the behaviours. All byzantine replicas of the
+    /// cluster collude.
     pub fn byzantine(mut self, id: u16, behaviour: &str) -> ClusterBuilder {
         self.attackers.push((id, Attacker::Named(behaviour.to_owned())));
         self

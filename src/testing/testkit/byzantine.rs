@@ -146,7 +146,8 @@ impl Interceptor for ByzantineInterceptor {
     fn on_input(&self, replica: &Replica, now: Instant, input: &mut Input) {
         let mut sender = self.sender();
         sender.replica.now = now;
-        // Even an honest replica must not take its own earlier lies for signs of a rolled-back disk.
+        // Even an honest replica must not take its own earlier lies for signs of a rolled-back
+        // disk.
         if let Input::Peer { message, .. } = input
             && sender.was_corrupt
         {

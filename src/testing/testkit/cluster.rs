@@ -183,8 +183,8 @@ impl Cluster {
 
 /// # Rights and policies
 /// These methods need [`ClusterBuilder::parties`]. Each one submits a real governance proposal,
-/// which the administrators of all parties approve. Byzantine replicas behave honestly meanwhile, so
-/// that the set-up cannot use up an attack that is meant for the application.
+/// which the administrators of all parties approve. Byzantine replicas behave honestly meanwhile,
+/// so that the set-up cannot use up an attack that is meant for the application.
 impl Cluster {
     /// Gives the clients of these parties a further right, written as for `quorate client rights`.
     /// For example, `rw:deals/` lets them read and write all keys that begin with `deals/`.

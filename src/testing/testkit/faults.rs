@@ -42,8 +42,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes a replica the primary, by restarting each primary before it as a rolling upgrade would.
-    /// All replicas must be running. Byzantine ones behave honestly meanwhile.
+    /// Makes a replica the primary, by restarting each primary before it as a rolling upgrade
+    /// would. All replicas must be running. Byzantine ones behave honestly meanwhile.
     pub async fn make_primary(&mut self, id: u16) -> Result<(), ClusterError> {
         let _suspension = Suspension::of(&self.faults);
         loop {
@@ -108,8 +108,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills a replica, and starts it again with an empty disk. It fetches the state from the others,
-    /// and counts as faulty until [`Cluster::wait_ready`] returns.
+    /// Kills a replica, and starts it again with an empty disk. It fetches the state from the
+    /// others, and counts as faulty until [`Cluster::wait_ready`] returns.
     pub async fn wipe(&mut self, id: u16) -> Result<(), ClusterError> {
         self.kill(id).await?;
         std::fs::remove_dir_all(ReplicaConfig::load(self.config_path(id)?)?.data)?;

@@ -133,8 +133,8 @@ pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Result<Option<Find
     Ok(None)
 }
 
-/// Returns a finding if the application has met no deviation of a byzantine replica. `kind` is `None`
-/// for a behaviour that is not built in.
+/// Returns a finding if the application has met no deviation of a byzantine replica. `kind` is
+/// `None` for a behaviour that is not built in.
 pub fn find_idle(
     replica: u16,
     kind: Option<BehaviourKind>,

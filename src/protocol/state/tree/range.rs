@@ -21,8 +21,8 @@ pub struct KeyRange {
     pub until: Option<Blob>,
 }
 
-// Applications use this type, and bincode must not become part of their API. A derived implementation
-// cannot be hidden.
+// Applications use this type, and bincode must not become part of their API. A derived
+// implementation cannot be hidden.
 #[doc(hidden)]
 impl Encode for KeyRange {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {

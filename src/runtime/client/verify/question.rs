@@ -7,8 +7,8 @@ use std::time::Duration;
 /// What you want a receipt to prove.
 ///
 /// Genuine signatures are not enough, because a refused put, a transaction that took its other
-/// branch and an approval that was later revoked all have genuine receipts. Begin with one of the five
-/// questions, and add conditions to it. A condition that the question cannot check makes the
+/// branch and an approval that was later revoked all have genuine receipts. Begin with one of the
+/// five questions, and add conditions to it. A condition that the question cannot check makes the
 /// verification fail, so that you never believe it was checked.
 #[derive(Clone, Debug)]
 #[must_use]
@@ -26,22 +26,22 @@ pub struct Question {
 impl Question {
     /// What did the key hold when the receipt was made, which must be at most `max_age` ago?
     ///
-    /// The receipt of a history answers this. So does that of a get, unless you require a consent or
-    /// a party.
+    /// The receipt of a history answers this. So does that of a get, unless you require a consent
+    /// or a party.
     pub fn state(key: impl AsRef<[u8]>, max_age: Duration) -> Question {
         Question::new(QuestionKind::State, Some(key.as_ref()), Some(max_age))
     }
 
-    /// Was the key set to a [value](Question::value), or [deleted](Question::absent), at some time? A
-    /// later change may have undone that.
+    /// Was the key set to a [value](Question::value), or [deleted](Question::absent), at some time?
+    /// A later change may have undone that.
     ///
     /// The receipt of the write, of the last approval or of a history answers this.
     pub fn change(key: impl AsRef<[u8]>) -> Question {
         Question::new(QuestionKind::Change, Some(key.as_ref()), None)
     }
 
-    /// Does the receipt show all changes of the key that the cluster had on record at most `max_age`
-    /// ago?
+    /// Does the receipt show all changes of the key that the cluster had on record at most
+    /// `max_age` ago?
     pub fn history(key: impl AsRef<[u8]>, max_age: Duration) -> Question {
         Question::new(QuestionKind::History, Some(key.as_ref()), Some(max_age))
     }
@@ -76,8 +76,8 @@ impl Question {
         self
     }
 
-    /// Accepts the consent of this many of the [named parties](Question::consent_of), which is what a
-    /// consent policy promises.
+    /// Accepts the consent of this many of the [named parties](Question::consent_of), which is what
+    /// a consent policy promises.
     pub fn needed(mut self, count: usize) -> Question {
         self.has_repetition |= self.options.needed.replace(count).is_some();
         self

@@ -27,8 +27,8 @@ pub struct Verdict {
     pub consent: Vec<String>,
     /// When the receipt was made, by the time that the replicas agreed on.
     pub time: SystemTime,
-    /// Whether the replicas are known to have replaced the keys that signed the receipt. Whoever has
-    /// collected the old keys of a quorum could then have forged it.
+    /// Whether the replicas are known to have replaced the keys that signed the receipt. Whoever
+    /// has collected the old keys of a quorum could then have forged it.
     pub epoch_has_ended: bool,
     /// Whether the cluster began with a restore, for whose data only its founders vouch.
     pub is_cluster_restored: bool,

@@ -1,7 +1,8 @@
 //! A primary that lets its own party go first.
 //!
-//! PBFT guarantees that all replicas agree on one order, but the primary chooses that order. So this
-//! attack breaks no rule and leaves no evidence, and yet it can change an application's result.
+//! PBFT guarantees that all replicas agree on one order, but the primary chooses that order. So
+//! this attack breaks no rule and leaves no evidence, and yet it can change an application's
+//! result.
 
 use crate::{Behaviour, ByzantineReplica, ClientRequest};
 use quorate_core::types::{ClientId, Instant, RequestNumber, SessionId, Span};
