@@ -237,7 +237,9 @@ async fn differences_from_etcd_are_as_documented() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn calls_for_operators_name_the_command_that_replaces_them() {
-    let (cluster, mut gateway) = start("client-denier").await;
+    // These calls send no request of an application, which a malicious replica could attack.
+    let cluster = Cluster::builder().start().await.expect("a cluster");
+    let mut gateway = connect(&cluster, 0).await;
     for (method, advice) in [
         ("Cluster/MemberAdd", "quorate member"),
         ("Auth/UserAdd", "quorate user"),
