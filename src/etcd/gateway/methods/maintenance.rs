@@ -66,8 +66,7 @@ impl Gateway {
     }
 
     async fn size(&self) -> Result<Size, Status> {
-        let is_party_full =
-            async { self.recent_size().await.is_some_and(|size| size.is_party_full) };
+        let is_party_full = async { self.recent_size().await?.is_party_full };
         size(self.0.client.client(), is_party_full).await.map_err(|error| errors::of(&error))
     }
 

@@ -235,7 +235,7 @@ impl Machine {
             Actor::Mirror => mirror.on_event(event, feeds, context),
             Actor::ReadAhead => mirror.on_read_ahead(event, feeds, context),
             Actor::Stalls | Actor::Probe | Actor::Inquiry => {
-                self.health.on_event(actor, event, context)
+                self.health.on_event(actor, event, &mut self.recent_size, context)
             }
             Actor::Subscription(number) => context.on_subscription_event(number, event),
             Actor::Size(call) => self.recent_size.on_end(call, &event, context),

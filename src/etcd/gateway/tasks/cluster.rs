@@ -126,16 +126,16 @@ async fn inquire(client: &Client) -> Reply {
 
 /// Only the replicas' status tells a client how much its party has stored. Asking for it takes a
 /// new connection to each replica, so only the machine does that, at a limited rate.
-async fn is_party_full(client: &Client) -> bool {
+async fn is_party_full(client: &Client) -> Option<bool> {
     let used = party_bytes(client, MAX_REQUEST_WAIT / 2).await;
     let quota = current_epoch(client).parameters.party_quota();
-    used.is_some_and(|bytes| is_data_full(bytes, quota))
+    used.map(|bytes| is_data_full(bytes, quota))
 }
 
 /// Reads the size of the store while the caller finds out about the party's quota.
 pub(crate) async fn size(
     client: &Client,
-    is_party_full: impl Future<Output = bool>,
+    is_party_full: impl Future<Output = Option<bool>>,
 ) -> Result<Size, Error> {
     let query = KvOperation::Size.to_bytes().into();
     let (answers, is_party_full) = tokio::join!(client.read_each(query), is_party_full);

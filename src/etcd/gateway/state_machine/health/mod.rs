@@ -109,11 +109,20 @@ impl Health {
         }
     }
 
-    pub(super) fn on_event(&mut self, actor: Actor, event: Event, context: &mut Context) {
+    pub(super) fn on_event(
+        &mut self,
+        actor: Actor,
+        event: Event,
+        recent_size: &mut RecentSize,
+        context: &mut Context,
+    ) {
+        if let Event::Reply(Reply::Probed { size: Some(size), .. }) = event {
+            recent_size.update(size);
+        }
         match event {
             Event::Reply(Reply::Reached(revision)) => context.stalls.note_reached(revision),
-            Event::Reply(Reply::Probed { is_executed: true, size }) => {
-                let is_full = size.is_some_and(Size::is_full);
+            Event::Reply(Reply::Probed { is_executed: true, .. }) => {
+                let is_full = recent_size.is_full();
                 self.on_probed(if is_full { Condition::Full } else { Condition::Healthy }, context)
             }
             _ if actor == Actor::Probe => self.on_probed(Condition::Unavailable, context),

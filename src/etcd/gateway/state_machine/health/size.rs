@@ -23,12 +23,13 @@ pub(crate) struct Size {
     pub(crate) data_bytes: u64,
     pub(crate) quota_bytes: u64,
     /// Whether the party of the gateway's client has used up its own quota within the store.
-    pub(crate) is_party_full: bool,
+    /// `None` if too few replicas have said so in time, or if no such quota applies.
+    pub(crate) is_party_full: Option<bool>,
 }
 
 impl Size {
     pub(crate) fn is_full(self) -> bool {
-        self.is_party_full || is_data_full(self.data_bytes, self.quota_bytes)
+        self.is_party_full == Some(true) || is_data_full(self.data_bytes, self.quota_bytes)
     }
 }
 
@@ -39,6 +40,18 @@ pub(in crate::state_machine) struct RecentSize {
 }
 
 impl RecentSize {
+    /// Takes the latest size. If that says nothing about the party's quota, we keep what we knew,
+    /// because slow replicas must not end an alarm.
+    pub(super) fn update(&mut self, mut size: Size) {
+        let known = self.size.and_then(|previous| previous.is_party_full);
+        size.is_party_full = size.is_party_full.or(known);
+        self.size = Some(size);
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.size.is_some_and(Size::is_full)
+    }
+
     pub(in crate::state_machine) fn on_call_event(
         &mut self,
         call: CallId,
@@ -72,7 +85,7 @@ impl RecentSize {
         context: &mut Context,
     ) {
         if let Event::Reply(Reply::Size(size)) = event {
-            self.size = Some(*size);
+            self.update(*size);
         }
         context.end(Actor::Size(call));
         context.tell(Actor::Call(call), Event::News);

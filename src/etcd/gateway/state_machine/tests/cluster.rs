@@ -204,7 +204,8 @@ impl Cluster {
 
     fn any_size(&self, random: &mut Random) -> Size {
         let data_bytes = random.one_of(&[0, 500, 1_000]);
-        Size { revision: self.now().latest, data_bytes, quota_bytes: 1_000, is_party_full: false }
+        let is_party_full = random.one_of(&[None, Some(false), Some(true)]);
+        Size { revision: self.now().latest, data_bytes, quota_bytes: 1_000, is_party_full }
     }
 
     fn require_right(&self, keys: &KeyRange) -> Result<(), Error> {

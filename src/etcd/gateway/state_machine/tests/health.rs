@@ -44,7 +44,7 @@ pub(super) struct Health {
     last_inquiry: Option<Instant>,
     last_size_asked: Option<Instant>,
     last_page_in_outage: Option<Instant>,
-    pub(super) last_size: Option<Size>,
+    last_size: Option<Size>,
     last_probe_sent: Option<Instant>,
     last_probe: Option<(Instant, Condition)>,
 }
@@ -170,9 +170,21 @@ impl Health {
         require!(is_recent(last_attempt, now), "nobody has asked for the size");
     }
 
+    /// An alarm ends only when the replicas say that there is room, and not when they say nothing.
+    pub(super) fn on_size(&mut self, mut size: Size) {
+        if let (None, Some(last)) = (size.is_party_full, self.last_size) {
+            size.is_party_full = last.is_party_full;
+        }
+        self.last_size = Some(size);
+    }
+
     pub(super) fn on_probed(&mut self, reply: &Result<Reply, Error>, now: Instant) {
+        if let Ok(Reply::Probed { size: Some(size), .. }) = reply {
+            self.on_size(*size);
+        }
         let condition = match reply {
-            Ok(Reply::Probed { is_executed: true, size }) => match size {
+            Ok(Reply::Probed { is_executed: true, .. }) => match self.last_size {
+                Some(Size { is_party_full: Some(true), .. }) => Condition::Full,
                 Some(size) if size.data_bytes == size.quota_bytes => Condition::Full,
                 _ => Condition::Healthy,
             },

@@ -182,7 +182,7 @@ impl World {
         match (ticket.actor, &reply) {
             (Actor::Call(call), _) => self.locks.on_reply(call, &reply, self.cluster.now().time),
             (Actor::Probe, _) => self.health.on_probed(&reply, self.now()),
-            (_, Ok(Reply::Size(size))) => self.health.last_size = Some(*size),
+            (_, Ok(Reply::Size(size))) => self.health.on_size(*size),
             _ => {}
         }
         self.input(|machine| machine.on_reply(ticket, reply));
