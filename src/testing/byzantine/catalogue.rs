@@ -108,7 +108,7 @@ impl Trigger {
                 "make it a backup, cut the link between a client and the primary, and send a few \
                  writes, which the backups then forward"
             }
-            Trigger::Lease => "grant a lease",
+            Trigger::Lease => "grant a lease, and keep writing until it has deviated",
             Trigger::ViewChange => {
                 "cause a view change while it is a backup: write, stop the primary, and write again"
             }
@@ -117,13 +117,13 @@ impl Trigger {
                  stop replica 0, and write again"
             }
             Trigger::Checkpoint => {
-                "reach a checkpoint: send as many writes, one after the other, as the parameter \
-                 checkpoint_interval says"
+                "pass a checkpoint: send more writes, one after the other, than the parameter \
+                 checkpoint_interval says, and keep writing until it has deviated"
             }
             Trigger::StateTransfer => {
                 "let another replica fetch the state: stop that one, send more writes than the \
-                 parameter window says, with a megabyte under several keys, and start it again. \
-                 Repeat that, because it chooses whom to ask"
+                 parameter window says, with a megabyte under several keys, start it again, and \
+                 write once more. Repeat that, because it chooses whom to ask"
             }
             Trigger::Reply => "send a write or a read",
             Trigger::KeyValueReply => "write and read a few keys of the key-value store",

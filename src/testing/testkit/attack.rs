@@ -2,13 +2,12 @@
 
 use quorate_byzantine::{Behaviour, BehaviourKind};
 use quorate_core::sync::{Mutex, ignore_poison};
-use quorate_core::types::{ClientId, RequestNumber, Seq};
-use quorate_core::wire::Blob;
+use quorate_core::types::Digest;
 use quorate_kv::KvOperation;
-use quorate_message::{Command, ToClient};
-use quorate_state::clients;
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use quorate_message::{Command, Reply, Request, ToClient};
+use quorate_state::{NumberStatus, State, clients};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, MutexGuard};
 
 /// The time during which one replica has one behaviour. It may span several restarts.
@@ -16,8 +15,8 @@ pub struct Attack {
     /// `None` for a behaviour that is not built in.
     pub(crate) kind: Option<BehaviourKind>,
     pub(crate) create: CreateBehaviour,
-    deviations: AtomicU64,
-    /// The deviations that happened while the replica was serving the application.
+    has_deviated: AtomicBool,
+    /// The deviations that the application has met.
     met: AtomicU64,
 }
 
@@ -25,7 +24,12 @@ pub(crate) type CreateBehaviour = Arc<dyn Fn() -> Box<dyn Behaviour> + Send + Sy
 
 impl Attack {
     pub(crate) fn new(kind: Option<BehaviourKind>, create: CreateBehaviour) -> Arc<Attack> {
-        Arc::new(Attack { kind, create, deviations: AtomicU64::new(0), met: AtomicU64::new(0) })
+        Arc::new(Attack {
+            kind,
+            create,
+            has_deviated: AtomicBool::new(false),
+            met: AtomicU64::new(0),
+        })
     }
 
     /// An attack with a built-in behaviour.
@@ -33,13 +37,16 @@ impl Attack {
         Attack::new(Some(kind), Arc::new(kind.create))
     }
 
-    pub(crate) fn count(&self, is_met: bool) {
-        self.deviations.fetch_add(1, Ordering::Relaxed);
-        self.met.fetch_add(is_met.into(), Ordering::Relaxed);
+    pub(crate) fn note_deviation(&self) {
+        self.has_deviated.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn add_met(&self, deviations: u64) {
+        self.met.fetch_add(deviations, Ordering::Relaxed);
     }
 
     pub(crate) fn has_deviated(&self) -> bool {
-        self.deviations.load(Ordering::Relaxed) > 0
+        self.has_deviated.load(Ordering::Relaxed)
     }
 
     pub(crate) fn met(&self) -> u64 {
@@ -117,50 +124,106 @@ impl Drop for Suspension {
     }
 }
 
-/// Whether a replica is serving the application, as far as the requests that it sees can tell.
+/// How many of the application's operations a replica remembers, to recognise its answers to them.
+const MAX_REMEMBERED: usize = 8_192;
+
+/// Decides which of a replica's deviations the application has met.
 ///
-/// A deviation at any other time proves nothing about the application. For example, a primary that
-/// equivocates over a test's set-up is replaced before the application has sent anything.
+/// A deviation counts only if the application is there both before and after it. One that comes too
+/// early proves nothing: a primary that equivocates over a test's set-up is replaced before the
+/// application has sent anything. Neither does one that comes after the application's last answer.
 #[derive(Default)]
 pub(crate) struct Audience {
-    /// The first batch that can hold the application's latest request, while it is being served.
-    serving_from: Option<Seq>,
-    /// The unanswered reads that are only checks.
-    checks: BTreeSet<(ClientId, RequestNumber)>,
+    /// The digests of the application's latest operations and reads.
+    operations: VecDeque<Digest>,
+    /// The application's latest request, until this replica has executed it.
+    awaited: Option<Request>,
+    /// The deviations since the application was last here, which will count if it comes back.
+    /// `None` before its first request, and after the request of somebody else.
+    since_last_visit: Option<u64>,
+    met: u64,
 }
 
 impl Audience {
-    pub(crate) fn is_application(&self) -> bool {
-        self.serving_from.is_some()
+    /// Returns how many deviations the application has met since the last call.
+    pub(crate) fn take_met(&mut self) -> u64 {
+        std::mem::take(&mut self.met)
     }
 
-    /// Notes a request that is to be ordered, at a replica that has executed this far.
-    pub(crate) fn on_request(&mut self, operations: &[Blob], executed: Seq) {
-        if operations.iter().any(|operation| is_of_application(operation)) {
-            self.serving_from = Some(executed.next());
-        } else {
-            // Until the application's request is executed, it may share a batch with this one.
-            self.serving_from.take_if(|first| *first <= executed);
+    /// Follows the replica's execution. This must come before each input.
+    pub(crate) fn on_state(&mut self, state: &State) {
+        self.awaited.take_if(|request| !is_open(request, state));
+    }
+
+    pub(crate) fn on_request(&mut self, request: &Request, state: &State) {
+        // A late copy of an executed request says nothing about who is there now.
+        if !is_open(request, state) {
+            return;
+        }
+        if request.operations.iter().any(|operation| is_of_application(operation)) {
+            let operations = request.operations.iter().zip(request.digests());
+            for (_, digest) in operations.filter(|(operation, _)| is_of_application(operation)) {
+                self.remember(digest);
+            }
+            self.awaited = Some(request.clone());
+            self.on_visit();
+        } else if self.awaited.is_none() {
+            self.since_last_visit = None;
         }
     }
 
-    pub(crate) fn on_read(&mut self, read: (ClientId, RequestNumber), query: &[u8], executed: Seq) {
+    pub(crate) fn on_read(&mut self, query: &[u8]) {
         if is_of_application(query) {
-            self.serving_from.get_or_insert(executed);
-        } else {
-            self.checks.insert(read);
+            self.remember(Digest::of(query));
+            self.on_visit();
         }
     }
 
-    /// Whether a correct message to a client is meant for the application.
-    pub(crate) fn on_answer(&mut self, client: ClientId, answer: &ToClient) -> bool {
-        match answer {
-            ToClient::ReadAnswer { number, .. } if self.checks.remove(&(client, *number)) => false,
+    /// Notes what a correct replica would tell a client, and whether this one has deviated from it.
+    pub(crate) fn on_answer(&mut self, answer: &ToClient, is_deviation: bool) {
+        let is_for_application = match answer {
+            ToClient::Reply(Reply { operation, .. })
+            | ToClient::Tentative(Reply { operation, .. }, _)
+            | ToClient::ReadAnswer { operation, .. } => {
+                self.operations.iter().rev().any(|known| known == operation)
+            }
             // A gateway follows the store by itself, but it passes the changes on.
             ToClient::Page(page) => !page.events.is_empty(),
-            _ => self.is_application(),
+            ToClient::Receipt(..) | ToClient::Ledger(..) => true,
+            // The other messages only help a client to reach the replicas.
+            _ if is_deviation => return self.on_deviation(),
+            _ => false,
+        };
+        if is_for_application {
+            self.met += u64::from(is_deviation);
+            self.on_visit();
         }
     }
+
+    /// Notes a deviation that is not an answer to a client.
+    pub(crate) fn on_deviation(&mut self) {
+        if self.awaited.is_some() {
+            self.met += 1;
+        } else if let Some(deviations) = &mut self.since_last_visit {
+            *deviations += 1;
+        }
+    }
+
+    fn on_visit(&mut self) {
+        self.met += self.since_last_visit.replace(0).unwrap_or(0);
+    }
+
+    fn remember(&mut self, operation: Digest) {
+        if self.operations.len() == MAX_REMEMBERED {
+            self.operations.pop_front();
+        }
+        self.operations.push_back(operation);
+    }
+}
+
+fn is_open(request: &Request, state: &State) -> bool {
+    let status = |number| state.status(request.client, request.session, number);
+    request.last().is_some_and(|last| status(last) == NumberStatus::Open)
 }
 
 /// Administrators send commands, and a gateway or a health check asks for the list of clients, the

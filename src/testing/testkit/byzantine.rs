@@ -20,6 +20,7 @@ use quorate_message::{
 use quorate_net::Directory;
 use quorate_node::internal::Interceptor;
 use quorate_replica::{Input, Outgoing, Replica, To};
+use quorate_state::State;
 use std::sync::{Arc, MutexGuard};
 
 /// The prefix of each log message that reports a deviation from the protocol.
@@ -201,12 +202,13 @@ fn request_in(input: &Input) -> Option<&Verified<Signed<Request>>> {
 }
 
 impl Role {
-    fn watch_audience(&mut self, input: &Input, executed: Seq) {
+    fn watch_audience(&mut self, input: &Input, state: &State) {
+        self.audience.on_state(state);
         if let Some(request) = request_in(input) {
-            self.audience.on_request(&request.body.operations, executed);
+            self.audience.on_request(&request.body, state);
         }
-        if let Input::Client { from, message: VerifiedClientMessage::Read(number, query) } = input {
-            self.audience.on_read((from.client, *number), query, executed);
+        if let Input::Client { message: VerifiedClientMessage::Read(_, query), .. } = input {
+            self.audience.on_read(query);
         }
         // A backup usually learns of a request from the primary's proposal.
         if let Input::Peer { message, .. } = input
@@ -215,10 +217,19 @@ impl Role {
         {
             for item in batch.items() {
                 if let BatchItem::Request(request) = item {
-                    self.audience.on_request(&request.body.operations, executed);
+                    self.audience.on_request(&request.body, state);
                 }
             }
         }
+        self.count_met();
+    }
+
+    fn count_met(&mut self) {
+        let met = self.audience.take_met();
+        if met > 0 && self.attack.met() == 0 {
+            tracing::warn!("{MET}");
+        }
+        self.attack.add_met(met);
     }
 }
 
@@ -238,7 +249,7 @@ impl Sender {
             return;
         }
         let Some(role) = &mut self.role else { return };
-        role.watch_audience(input, replica.executed());
+        role.watch_audience(input, replica.state());
         if self.is_suspended {
             return;
         }
@@ -326,12 +337,14 @@ impl Sender {
         let outbound =
             Outbound { sender: &mut self.replica, to: to.client, message: message.clone() };
         let role = self.role.as_mut().expect("it is byzantine");
-        let is_met = role.audience.on_answer(to.client, &message);
         let sent = role.behaviour.on_reply(outbound);
-        if sent.as_slice() != [message.clone()] {
+        let is_deviation = sent.as_slice() != [message.clone()];
+        role.audience.on_answer(&message, is_deviation);
+        role.count_met();
+        if is_deviation {
             let sent: Vec<String> = sent.iter().map(describe_reply).collect();
             let honest = describe_reply(&message);
-            self.count(is_met, describe_change(&format!("client {}", to.client), &honest, &sent));
+            self.report(describe_change(&format!("client {}", to.client), &honest, &sent));
         }
         for message in sent {
             send(Outgoing::Client(to, message));
@@ -353,17 +366,15 @@ impl Sender {
 
     /// Counts a deviation that no client sees directly.
     fn deviate(&mut self, description: String) {
-        let is_met = self.role.as_ref().is_some_and(|role| role.audience.is_application());
-        self.count(is_met, description);
+        let role = self.role.as_mut().expect("it is byzantine");
+        role.audience.on_deviation();
+        role.count_met();
+        self.report(description);
     }
 
-    /// Counts a deviation, and logs it if it is one of the first.
-    fn count(&mut self, is_met: bool, description: String) {
-        let Some(Role { attack, .. }) = &self.role else { return };
-        if is_met && attack.met() == 0 {
-            tracing::warn!("{MET}");
-        }
-        attack.count(is_met);
+    /// Notes a deviation, and logs it if it is one of the first.
+    fn report(&mut self, description: String) {
+        self.role.as_ref().expect("it is byzantine").attack.note_deviation();
         if self.logged < MAX_LOGGED {
             self.logged += 1;
             tracing::warn!("{DEVIATION}{description}");

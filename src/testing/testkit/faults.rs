@@ -1,12 +1,13 @@
 //! The faults that a test can cause at any moment.
 
 use crate::attack::{Attack, CurrentFaults, Suspension};
+use crate::cluster::TIMEOUT;
 use crate::{Cluster, ClusterError, Finding, Network};
 use quorate_byzantine::{Behaviour, find_behaviour};
 use quorate_node::NodeStatus;
 use quorate_node::internal::ReplicaConfig;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// # Faults
 impl Cluster {
@@ -46,10 +47,16 @@ impl Cluster {
     /// would. All replicas must be running. Byzantine ones behave honestly meanwhile.
     pub async fn make_primary(&mut self, id: u16) -> Result<(), ClusterError> {
         let _suspension = Suspension::of(&self.faults);
+        let began = Instant::now();
         loop {
-            let primary = self.wait_for(id, |status| status.active).await?.primary;
+            let status = self.wait_for(id, |status| status.active).await?;
+            let primary = status.primary;
             if primary == id {
                 return Ok(());
+            }
+            // Its turn is skipped each time if, for example, its links are slow.
+            if began.elapsed() > TIMEOUT {
+                return Err(ClusterError::Timeout(status));
             }
             let is_leading = |status: &NodeStatus| status.active && status.is_primary();
             self.wait_for(primary, is_leading).await?;

@@ -4,10 +4,13 @@ use super::TestResult;
 use quorate_client::{KeyRange, KeyValueClient, TypedClient};
 use quorate_service::{Caller, Context, Data, Service, Snapshot};
 use quorate_testkit::unstable::{
-    Behaviour, ByzantineReplica, ClientRequest, Outbound, OutboundReply, Span, ToClient,
-    encode_result,
+    Behaviour, ByzantineReplica, ClientRequest, Outbound, OutboundReply, PeerMessage, Span,
+    ToClient, encode_result,
 };
 use quorate_testkit::{Cluster, ClusterBuilder, ClusterError, Finding};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 /// However slow the machine is, only a test's own fault replaces a primary.
@@ -48,6 +51,48 @@ async fn attack_after_the_last_request_of_the_application_does_not_count() -> Te
     }
     assert!(is_idle(cluster, 2).await?);
     Ok(())
+}
+
+/// Drops the messages to other replicas while the test says so, and counts them.
+struct Mute {
+    is_on: Arc<AtomicBool>,
+    dropped: Arc<AtomicU64>,
+}
+
+impl Behaviour for Mute {
+    fn on_send(&mut self, Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
+        if !self.is_on.load(Relaxed) {
+            return vec![message];
+        }
+        self.dropped.fetch_add(1, Relaxed);
+        vec![]
+    }
+}
+
+#[tokio::test]
+async fn attack_on_other_replicas_counts_only_if_the_application_goes_on() -> TestResult {
+    let mut cluster = parties().start().await?;
+    let is_on = Arc::new(AtomicBool::new(false));
+    let dropped = Arc::new(AtomicU64::new(0));
+    let shared = (Arc::clone(&is_on), Arc::clone(&dropped));
+    cluster.corrupt_with(2, move || {
+        Box::new(Mute { is_on: Arc::clone(&shared.0), dropped: Arc::clone(&shared.1) })
+    })?;
+    let client = cluster.key_value().await?;
+    let written = client.put("price", "42").await?;
+    // The replica's answer to a read follows all its messages about the write.
+    cluster.wait_for(2, |status| status.executed >= written.seq).await?;
+    cluster.kill(3).await?;
+    client.revision().await?;
+
+    is_on.store(true, Relaxed);
+    cluster.wait_for(2, |_| dropped.load(Relaxed) > 3).await?;
+    is_on.store(false, Relaxed);
+    assert_eq!(cluster.deviations(2), 0);
+
+    client.put("price", "43").await?;
+    assert!(cluster.deviations(2) > 3);
+    Ok(cluster.shutdown().await?)
 }
 
 #[tokio::test]
@@ -261,5 +306,37 @@ async fn attack_on_a_watch_counts_but_one_on_a_check_does_not() -> TestResult {
         watch.next().await?;
         client.put("price", "44").await?;
     }
+    Ok(cluster.shutdown().await?)
+}
+
+/// Sends true events, but never says that their revision is complete.
+struct Reticent;
+
+impl Behaviour for Reticent {
+    fn on_reply(&mut self, Outbound { mut message, .. }: OutboundReply) -> Vec<ToClient> {
+        if let ToClient::Page(page) = &mut message {
+            page.through = page.from.through;
+        }
+        vec![message]
+    }
+}
+
+/// One honest replica and a reticent one are enough to confirm an event. The test needs three
+/// reticent ones only so that a second honest one cannot answer first.
+#[tokio::test]
+async fn resumed_watch_repeats_the_events_of_an_incomplete_revision() -> TestResult {
+    let mut cluster = parties().allow_idle().start().await?;
+    let client = cluster.key_value().await?;
+    let before = client.put("price", "42").await?.revision;
+    for id in 1..4 {
+        cluster.corrupt_with(id, || Box::new(Reticent))?;
+    }
+    let written = client.put("price", "43").await?;
+    let mut watch = client.watch_after(KeyRange::all(), before);
+    assert_eq!(watch.next().await?.revision, written.revision);
+    assert_eq!(watch.revision(), before);
+
+    let mut resumed = client.watch_after(KeyRange::all(), watch.revision());
+    assert_eq!(resumed.next().await?.revision, written.revision);
     Ok(cluster.shutdown().await?)
 }

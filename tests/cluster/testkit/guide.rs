@@ -74,8 +74,8 @@ async fn checkpoint_becomes_stable_beside_a_liar() -> TestResult {
     let cluster = builder.set("checkpoint_interval", 8).start().await?;
     let client = cluster.key_value().await?;
 
-    for price in 0..8 {
-        client.put("price", price.to_string()).await?;
+    while cluster.deviations(2) == 0 {
+        client.put("price", "42").await?;
     }
     cluster.wait_for(1, |status| status.stable >= 8).await?;
     Ok(cluster.shutdown().await?)

@@ -93,6 +93,8 @@ async fn follow_advice(BehaviourKind { name, trigger, .. }: BehaviourKind) -> Te
                 }
                 cluster.start(1).await?;
                 cluster.catch_up().await?;
+                write(&client, 1).await?;
+                cluster.catch_up().await?;
             }
         }
         Trigger::EpochChange => {
@@ -127,13 +129,16 @@ async fn send_requests(client: &KeyValueClient, trigger: Trigger) -> TestResult 
         | Trigger::ViewChange
         | Trigger::NewView => write(client, 1).await?,
         Trigger::Chance
+        | Trigger::Checkpoint
         | Trigger::Proposal
         | Trigger::ForwardedRequest
         | Trigger::KeyValueReply => {
             write(client, u32::MAX).await?;
         }
-        Trigger::Checkpoint => write(client, CHECKPOINT_INTERVAL).await?,
-        Trigger::Lease => drop(client.grant(Duration::from_secs(60)).await?),
+        Trigger::Lease => {
+            let _lease = client.grant(Duration::from_secs(60)).await?;
+            write(client, u32::MAX).await?;
+        }
         Trigger::ProposalAfterRefusal => {
             client.put("large", vec![7; 1_000_000]).await?;
             // Only a request that was refused as a whole is signed again under its first number.

@@ -68,7 +68,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!(
             "flooder",
             Network,
-            AnyMessage,
+            Chance,
             "sends many fetches and start queries with every status",
             Stateless(network::flood)
         ),
@@ -313,7 +313,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!(
             "view-spammer",
             ViewChanges,
-            AnyMessage,
+            Chance,
             "asks for the next view and distant ones all the time",
             Stateless(views::spam)
         ),
@@ -418,7 +418,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!(
             "state-denier",
             Checkpoints,
-            AnyMessage,
+            Chance,
             "claims a false state, often far ahead, and sends none",
             Stateless(checkpoints::deny)
         ),
