@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// A crate, and those that it must not depend on with any of its features.
 const FORBIDDEN: [(&str, &[&str]); 5] = [
-    ("quorate-pbft", &["quorate-execution"]),
+    ("quorate-pbft", &["quorate-state"]),
     ("quorate-client", &["quorate-replica"]),
     ("quorate-testkit", &["quorate-sim"]),
     ("quorate", &["quorate-sim"]),

@@ -11,7 +11,7 @@
 use quorate_client::internal::{Survey, order_probe};
 use quorate_client::{Client, Error};
 use quorate_core::types::{Committee, ReplicaId, Seq};
-use quorate_message::node_status::{NodeStatus, PeerStatus};
+use quorate_net::node_status::{NodeStatus, PeerStatus};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -280,7 +280,7 @@ fn testimony_of(other: &NodeStatus, checked: &NodeStatus) -> Testimony {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_message::node_status::status_with;
+    use quorate_net::node_status::status_with;
     use serde_json::{Value, json};
 
     fn judged(fields: Value) -> Result<(), CheckError> {

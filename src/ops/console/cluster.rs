@@ -8,7 +8,7 @@ use quorate_admin::health::{ConfirmedWait, Health, HealthVerdict, ReplicaProblem
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, Epoch, ReplicaId, Timestamp, View};
 use quorate_message::ActiveEpoch;
-use quorate_message::node_status::{NodeStatus, highest_credible};
+use quorate_net::node_status::{NodeStatus, highest_credible};
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -47,7 +47,7 @@ use quorate_client::internal::{ClientConfig, follow_epochs};
 use quorate_client::{Client, ClientBuilder, ConnectError, KeyValueClient};
 use quorate_config::ConfigError;
 use quorate_core::types::{ClientId, ReplicaId, Span};
-use quorate_message::node_status::MAX_REQUEST_WAIT;
+use quorate_net::node_status::MAX_REQUEST_WAIT;
 use quorate_session::WrongAnswers;
 use std::collections::BTreeSet;
 use std::io;

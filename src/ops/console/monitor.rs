@@ -16,7 +16,7 @@ use quorate_client::internal::probe;
 use quorate_core::sync::Mutex;
 use quorate_core::types::Span;
 use quorate_kv::KvOperation;
-use quorate_message::node_status::MAX_REQUEST_WAIT;
+use quorate_net::node_status::MAX_REQUEST_WAIT;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,10 @@
 //! Batches: the unit that the replicas order.
 
-use super::bodies::{NextKey, Request, Signed, TimerReport};
+use super::bodies::{NextKey, Request, TimerReport};
 use super::command::Command;
+pub use quorate_pbft::NULL;
+use quorate_pbft::Signed;
+
 use bincode::de::{BorrowDecode, BorrowDecoder, Decoder};
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
@@ -11,10 +14,6 @@ use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, SessionId,
 use quorate_core::wire::{self, Blob, List};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
-
-/// The digest of the null batch, the no-op with which a new view fills gaps (MS-2). No real batch
-/// hashes to this value.
-pub const NULL: Digest = Digest([0; 32]);
 
 /// An item of a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

@@ -1,18 +1,21 @@
-//! The bodies that replicas and clients sign.
-//!
-//! Each body names its author. Votes are signed for their epoch, so they are invalid in all others
-//! (MS-1).
+//! The signed bodies beside those of PBFT: requests, announcements, reports and receipts.
 
-use super::certificate::{CheckpointCertificate, PreparedCertificate};
+use super::epoch::ActiveEpoch;
+use super::reject::Reject;
+use super::verify::check_body;
 use bincode::{Decode, Encode};
-use quorate_core::crypto::{self, PublicKey, Signature, Signer, SigningDomain, Tag};
+use quorate_core::crypto::{self, Check, PublicKey, SigningDomain, Tag};
 use quorate_core::name::Name;
 use quorate_core::operations::Operations;
 use quorate_core::types::{
-    ClientId, ClientProcess, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
-    View,
+    ClientId, ClientProcess, Committee, Digest, Nonce, ReplicaId, RequestNumber, Seq, SessionId,
+    Timestamp,
 };
-use quorate_core::wire::{List, Wire};
+use quorate_core::wire::List;
+use quorate_pbft::{
+    Certificate, Checkpoint, Claim, Commit, NewView, PrePrepare, Prepare, Signable, Signed,
+    Verified, ViewChange,
+};
 use quorate_state::Owner;
 use std::ops::RangeInclusive;
 
@@ -25,11 +28,8 @@ pub enum Author {
     Client(ClientId),
 }
 
-/// A body that can be signed.
-pub trait Body: Wire + Clone {
-    /// The domain tag, which the signature covers (ID-2).
-    const TAG: Tag;
-
+/// A body that a replica or a client signs.
+pub trait Body: Signable {
     /// Whether a replica signs the body with its voting key. Other bodies are signed with identity
     /// keys.
     const IS_VOTE: bool;
@@ -41,29 +41,6 @@ pub trait Body: Wire + Clone {
     /// key, but only the replicated state can tell whether the key belongs to the author.
     fn named_key(&self) -> Option<PublicKey> {
         None
-    }
-
-    /// The bytes that the signature covers (ID-2).
-    fn statement(&self, domain: SigningDomain) -> Vec<u8> {
-        crypto::statement(&Self::TAG, domain, self)
-    }
-}
-
-/// A body and its signature, not verified yet. See [`super::Verified`].
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct Signed<T> {
-    /// The signed body.
-    pub body: T,
-    /// The author's signature.
-    pub signature: Signature,
-}
-
-impl<T: Body> Signed<T> {
-    /// Signs a body. The signature also covers `domain`, so that it is invalid elsewhere. Replicas
-    /// pass the id of their epoch, and clients pass the id of the cluster.
-    pub fn sign(body: T, domain: impl Into<SigningDomain>, signer: &dyn Signer) -> Signed<T> {
-        let signature = signer.sign(&body.statement(domain.into()));
-        Signed { body, signature }
     }
 }
 
@@ -167,86 +144,6 @@ pub struct FutureTime {
     pub corrections: u64,
 }
 
-/// The primary proposes a batch for a sequence number.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct PrePrepare {
-    /// The primary's view.
-    pub view: View,
-    /// The sequence number of the batch.
-    pub seq: Seq,
-    /// The digest of the batch, or [`super::batch::NULL`].
-    pub digest: Digest,
-    /// The primary.
-    pub by: ReplicaId,
-}
-
-/// A backup accepts a pre-prepare.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct Prepare {
-    /// The view of the pre-prepare.
-    pub view: View,
-    pub seq: Seq,
-    /// The digest of the batch.
-    pub digest: Digest,
-    /// The backup.
-    pub by: ReplicaId,
-}
-
-/// A replica's commit vote, which states that it has a prepared certificate for the batch on disk.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct Commit {
-    /// The view of the prepared certificate.
-    pub view: View,
-    pub seq: Seq,
-    /// The digest of the batch.
-    pub digest: Digest,
-    pub by: ReplicaId,
-}
-
-/// A replica's state digest after executing all batches up to `seq`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct Checkpoint {
-    /// The last executed sequence number.
-    pub seq: Seq,
-    /// The digest of the state.
-    pub digest: Digest,
-    pub by: ReplicaId,
-}
-
-/// A replica asks for a new view, and reports its certificates (VC-5).
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct ViewChange {
-    /// The requested view.
-    pub view: View,
-    pub by: ReplicaId,
-    /// The latest stable checkpoint; none for the start of the epoch.
-    pub stable: Option<CheckpointCertificate>,
-    /// The prepared certificate of the highest view for each sequence number above the stable
-    /// checkpoint, in ascending order.
-    pub prepared: List<PreparedCertificate>,
-}
-
-impl ViewChange {
-    /// The sequence number of the stable checkpoint, in an epoch that began at `start`.
-    pub fn stable_seq(&self, start: Seq) -> Seq {
-        self.stable.as_ref().map_or(start, CheckpointCertificate::seq)
-    }
-}
-
-/// The message with which a primary starts its view. It contains the view-changes that prove which
-/// batches the view must start with.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-pub struct NewView {
-    /// The new view.
-    pub view: View,
-    /// The primary.
-    pub by: ReplicaId,
-    /// View-changes of a quorum, in ascending order of replicas.
-    pub view_changes: List<Signed<ViewChange>>,
-    /// The pre-prepares that follow from the view-changes, in ascending order (VC-9).
-    pub pre_prepares: List<Signed<PrePrepare>>,
-}
-
 /// A replica certifies the result of an executed operation (CL-11).
 ///
 /// Third parties can verify a receipt. It plays no part in consensus, and it never becomes invalid.
@@ -310,55 +207,120 @@ pub struct Confirmation {
     pub by: ReplicaId,
 }
 
+/// A [`ReceiptBody`] without its author.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+pub struct ReceiptClaim {
+    pub client: ClientId,
+    pub names: ClientNames,
+    pub number: RequestNumber,
+    pub seq: Seq,
+    pub time: Timestamp,
+    pub operation: Digest,
+    pub result: Digest,
+}
+
+/// Matching receipts of a quorum of replicas, which prove the result of an operation.
+pub type ReceiptCertificate = Certificate<ReceiptClaim>;
+
+impl Claim for ReceiptClaim {
+    type Body = ReceiptBody;
+
+    fn body_of(self, by: ReplicaId) -> ReceiptBody {
+        let ReceiptClaim { client, names, number, seq, time, operation, result } = self;
+        ReceiptBody { client, names, number, seq, time, operation, result, by }
+    }
+
+    fn author_of(body: &ReceiptBody) -> ReplicaId {
+        body.by
+    }
+}
+
 impl ReceiptBody {
     /// Whether both receipts agree in everything but the signer.
     pub fn has_equal_content(&self, other: &ReceiptBody) -> bool {
         ReceiptBody { by: self.by, ..*other } == *self
     }
+
+    /// Builds a certificate from the receipts that match this one. None if there are too few.
+    pub fn certify<'a>(
+        &self,
+        committee: Committee,
+        receipts: impl IntoIterator<Item = &'a Verified<Signed<ReceiptBody>>>,
+    ) -> Option<Verified<ReceiptCertificate>> {
+        let ReceiptBody { client, names, number, seq, time, operation, result, by: _ } = *self;
+        let claim = ReceiptClaim { client, names, number, seq, time, operation, result };
+        Certificate::from_matching(committee, claim, receipts)
+    }
 }
 
-macro_rules! body {
-    ($type:ty, $tag:literal, $is_vote:literal, $self:ident => $author:expr $(, $key:expr)?) => {
-        impl Body for $type {
+/// Gives each body its domain tag. `verify.rs` has their rules.
+macro_rules! signable {
+    ($($type:ty: $tag:literal $(, $signed_part:path)?;)*) => {$(
+        impl Signable for $type {
             const TAG: Tag = *$tag;
-            const IS_VOTE: bool = $is_vote;
 
-            fn author(&$self) -> Author {
-                $author
+            type Context = ActiveEpoch;
+            type Error = Reject;
+
+            fn check(
+                signed: &Signed<$type>,
+                epoch: &ActiveEpoch,
+                signatures: &mut Vec<Check>,
+            ) -> Result<(), Reject> {
+                check_body(signed, epoch, signatures)
             }
             $(
-                fn named_key(&$self) -> Option<PublicKey> {
-                    Some($key)
+                fn statement(&self, domain: SigningDomain) -> Vec<u8> {
+                    crypto::statement(&Self::TAG, domain, &$signed_part(self))
                 }
             )?
         }
-    };
+    )*};
 }
 
-impl Body for Request {
-    const TAG: Tag = *b"quorate1 request";
-    const IS_VOTE: bool = false;
-
-    fn author(&self) -> Author {
-        Author::Client(self.client)
-    }
-
-    fn named_key(&self) -> Option<PublicKey> {
-        Some(self.key)
-    }
-
-    fn statement(&self, domain: SigningDomain) -> Vec<u8> {
-        crypto::statement(&Self::TAG, domain, &self.abridged())
-    }
+signable! {
+    Request: b"quorate1 request", Request::abridged;
+    NextKey: b"quorate1 new key";
+    TimerReport: b"quorate1 timers_";
+    ReceiptBody: b"quorate1 receipt";
+    Confirmation: b"quorate1 confirm";
 }
 
-body!(NextKey, b"quorate1 new key", false, self => Author::Replica(self.replica), self.identity);
-body!(TimerReport, b"quorate1 timers_", false, self => Author::Replica(self.replica), self.identity);
-body!(PrePrepare, b"quorate1 propose", true, self => Author::Replica(self.by));
-body!(Prepare, b"quorate1 prepare", true, self => Author::Replica(self.by));
-body!(Commit, b"quorate1 commit_", true, self => Author::Replica(self.by));
-body!(Checkpoint, b"quorate1 checkpt", true, self => Author::Replica(self.by));
-body!(ViewChange, b"quorate1 viewchg", true, self => Author::Replica(self.by));
-body!(NewView, b"quorate1 newview", true, self => Author::Replica(self.by));
-body!(ReceiptBody, b"quorate1 receipt", true, self => Author::Replica(self.by));
-body!(Confirmation, b"quorate1 confirm", true, self => Author::Replica(self.by));
+/// Declares the bodies that a replica signs with its voting key.
+macro_rules! with_voting_key {
+    ($($type:ty),*) => {$(
+        impl Body for $type {
+            const IS_VOTE: bool = true;
+
+            fn author(&self) -> Author {
+                Author::Replica(self.by)
+            }
+        }
+    )*};
+}
+
+with_voting_key!(PrePrepare, Prepare, Commit, Checkpoint, ViewChange, NewView);
+with_voting_key!(ReceiptBody, Confirmation);
+
+/// Declares the bodies that name their key, by the fields that hold their author and that key.
+macro_rules! with_named_key {
+    ($($type:ty: $role:ident($author:ident), $key:ident;)*) => {$(
+        impl Body for $type {
+            const IS_VOTE: bool = false;
+
+            fn author(&self) -> Author {
+                Author::$role(self.$author)
+            }
+
+            fn named_key(&self) -> Option<PublicKey> {
+                Some(self.$key)
+            }
+        }
+    )*};
+}
+
+with_named_key! {
+    Request: Client(client), key;
+    NextKey: Replica(replica), identity;
+    TimerReport: Replica(replica), identity;
+}

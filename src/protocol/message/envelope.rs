@@ -1,25 +1,23 @@
 //! All messages between replicas and clients, each as received and as verified.
 
 use super::batch::{Batch, ItemKey};
-use super::bodies::{
-    Checkpoint, Commit, Confirmation, NewView, NextKey, PrePrepare, Prepare, ReceiptBody, Request,
-    Signed, TimerReport, ViewChange,
-};
-use super::certificate::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
+use super::bodies::{Confirmation, NextKey, ReceiptBody, Request, TimerReport};
 use super::epoch::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use super::ledger::{LedgerQuery, LedgerResponse};
 use super::packed_new_view::{self, PackedNewView};
 use super::reject::Reject;
 use super::stream::{Grant, Page};
 use super::transport::{Marker, Offer};
-use super::verified::Verified;
 use super::verified_batch::Proposed;
-use super::vote::{Evidence, SignedVote};
 use bincode::{Decode, Encode};
 use quorate_core::types::{
     ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
 };
 use quorate_core::wire::{self, Blob, List};
+use quorate_pbft::{
+    Checkpoint, CheckpointCertificate, Commit, CommitCertificate, Evidence, NewView, PrePrepare,
+    Prepare, Signed, StartAnswer, Verified, VerifiedStartAnswer, ViewChange,
+};
 use quorate_state::Refusal;
 use quorate_state::tree::{Part, Path};
 
@@ -260,34 +258,6 @@ pub enum Fetch {
     /// The primary asks a backup for these items. The backup has listed them as still unproposed in
     /// an `Offer` message, which the timestamp identifies.
     Offered(Instant, List<ItemKey>),
-}
-
-/// A replica's answer to a `StartQuery`. A peer sends that query when it starts or restarts, to
-/// learn the current view and its own latest votes before it votes again (ST-4).
-#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub struct StartAnswer {
-    /// The nonce of the query.
-    pub nonce: Nonce,
-    /// The latest view that the sender entered.
-    pub view: View,
-    /// The sender's prepared certificate with the highest sequence number, ignoring any that the
-    /// latest new-view left out. Clients may already have seen the results of that batch, so the
-    /// starting replica answers no reads until it has executed that far (RD-4).
-    pub highest: Option<PreparedCertificate>,
-    /// The sender's stable checkpoint; none for the start of the epoch.
-    pub stable: Option<CheckpointCertificate>,
-    /// The latest message of each kind that the starting replica signed.
-    pub held: List<SignedVote>,
-}
-
-/// A verified [`StartAnswer`].
-#[derive(Clone, Debug)]
-pub struct VerifiedStartAnswer {
-    pub nonce: Nonce,
-    pub view: View,
-    pub highest: Option<Verified<PreparedCertificate>>,
-    pub stable: Option<Verified<CheckpointCertificate>>,
-    pub held: Vec<Verified<SignedVote>>,
 }
 
 /// A message from a client to a replica. The connection identifies the client and its process.

@@ -9,16 +9,15 @@
 //! not know (EP-22). A later version may therefore only append fields to the configuration's
 //! **record**, which is its encoding in the state.
 
-use super::certificate::CheckpointCertificate;
 use super::genesis::VerifiedGenesis;
 use super::parameters::Parameters;
-use super::verified::Verified;
 use super::version;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{ClusterId, PublicKey, SigningDomain};
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Seq};
 use quorate_core::wire::{self, Blob, List};
+use quorate_pbft::{CheckpointCertificate, EpochContext, Verified};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
 use quorate_state::tree::Proof;
@@ -174,8 +173,7 @@ impl Configuration {
 pub struct ActiveEpoch {
     genesis: Arc<VerifiedGenesis>,
     configuration: Configuration,
-    id: SigningDomain,
-    committee: Committee,
+    context: EpochContext,
     /// The members of the previous epoch that are not members of this one.
     former: Vec<Member>,
 }
@@ -201,7 +199,23 @@ impl ActiveEpoch {
         if !configuration.has_later_version() {
             configuration.parameters.check().ok()?;
         }
-        Some(ActiveEpoch { genesis, configuration, id, committee, former: Vec::new() })
+        let end = genesis.proof_after(configuration.epoch).map(|proof| &proof.certificate);
+        let parameters = &configuration.parameters;
+        let context = EpochContext {
+            committee,
+            voting_keys: configuration
+                .members
+                .iter()
+                .map(|member| (member.id, member.key))
+                .collect(),
+            domain: id,
+            start: configuration.start,
+            window: parameters.window,
+            checkpoint_interval: (!configuration.has_later_version())
+                .then_some(parameters.checkpoint_interval),
+            proven_end: end.map(|end| (end.seq(), end.digest())),
+        };
+        Some(ActiveEpoch { genesis, configuration, context, former: Vec::new() })
     }
 
     /// Decodes `record` as a configuration and returns its epoch, provided that this epoch directly
@@ -212,7 +226,7 @@ impl ActiveEpoch {
         // Each configuration names the id of the one before, so the ids form a hash chain back to
         // the genesis.
         let follows = next.epoch == self.number().next()
-            && next.previous == self.id
+            && next.previous == self.id()
             && next.start > self.start;
         if !follows {
             return None;
@@ -231,7 +245,12 @@ impl ActiveEpoch {
 
     /// The id of the epoch, for which votes are signed.
     pub fn id(&self) -> SigningDomain {
-        self.id
+        self.context.domain
+    }
+
+    /// What PBFT's checks need to know about this epoch.
+    pub fn context(&self) -> &EpochContext {
+        &self.context
     }
 
     /// The checkpoint with which the epoch begins.
@@ -241,7 +260,7 @@ impl ActiveEpoch {
 
     /// The last sequence number of the epoch, if the cluster file proves that the epoch has ended.
     pub fn proven_end(&self) -> Option<Seq> {
-        Some(self.genesis.proof_after(self.number())?.certificate.seq())
+        self.context.proven_end.map(|(seq, _)| seq)
     }
 
     /// The id of the cluster, which the signatures of clients cover.
@@ -252,7 +271,7 @@ impl ActiveEpoch {
     /// The committee of this epoch. Which member is the primary of a given view differs from epoch
     /// to epoch.
     pub fn committee(&self) -> Committee {
-        self.committee
+        self.context.committee
     }
 
     /// The voting key of a replica.
@@ -274,6 +293,18 @@ impl ActiveEpoch {
     /// The genesis of the cluster.
     pub fn genesis(&self) -> &Arc<VerifiedGenesis> {
         &self.genesis
+    }
+}
+
+impl AsRef<EpochContext> for ActiveEpoch {
+    fn as_ref(&self) -> &EpochContext {
+        &self.context
+    }
+}
+
+impl AsRef<ActiveEpoch> for ActiveEpoch {
+    fn as_ref(&self) -> &ActiveEpoch {
+        self
     }
 }
 
@@ -320,21 +351,8 @@ impl EpochProof {
 #[derive(Clone, Debug)]
 pub struct VerifiedEpochProof {
     pub epoch_proof: Arc<EpochProof>,
+    /// The proof's certificate of the checkpoint with which the epoch begins.
+    pub certificate: Verified<CheckpointCertificate>,
     /// The epoch that begins with the epoch proof's checkpoint.
     pub epoch: Arc<ActiveEpoch>,
-}
-
-impl VerifiedEpochProof {
-    /// The certificate of the checkpoint with which the epoch begins.
-    pub fn certificate(&self) -> Verified<CheckpointCertificate> {
-        Verified::new(self.epoch_proof.certificate.clone())
-    }
-}
-
-impl Verified<CheckpointCertificate> {
-    /// Marks the certificate of an epoch proof as verified. The caller must already have verified
-    /// the proof as part of the chain of epochs.
-    pub fn of_epoch_proof(epoch_proof: &EpochProof) -> Verified<CheckpointCertificate> {
-        Verified::new(epoch_proof.certificate.clone())
-    }
 }

@@ -3,11 +3,10 @@
 //! Anybody who has the configuration of the epoch can verify it.
 
 use super::epoch::EpochProof;
-use super::vote::Evidence;
 use bincode::{Decode, Encode};
 use quorate_core::format::{DecodeError, Format};
-use quorate_core::types::ReplicaId;
 use quorate_core::wire::{self, List};
+use quorate_pbft::Evidence;
 
 /// Evidence together with the epoch proofs that lead to its epoch, so that anyone who has only the
 /// genesis can verify it (EP-9).
@@ -27,12 +26,5 @@ impl SavedEvidence {
     /// Decodes a file without verifying it; `None` if it does not start like an evidence file.
     pub fn from_bytes(bytes: &[u8]) -> Option<Result<SavedEvidence, DecodeError>> {
         Format::Evidence.decode(bytes)
-    }
-}
-
-impl Evidence {
-    /// The replica that the evidence proves faulty, if its signatures are valid.
-    pub fn accused(&self) -> ReplicaId {
-        self.authors().0
     }
 }

@@ -13,6 +13,7 @@ use quorate_core::crypto::{BadKey, ClusterId, PublicKey, Scheme};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Committee, Digest, Epoch, MAX_CLIENTS, ReplicaId};
 use quorate_core::wire::{self, Blob, List};
+use quorate_pbft::{CheckpointCertificate, Verified};
 use quorate_state::Rights;
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -224,7 +225,7 @@ pub struct VerifiedGenesis {
     details: Digest,
     /// The cluster file's epoch proofs from epoch 1 on, each with the encoded configuration that it
     /// proves.
-    proven: Vec<(Arc<EpochProof>, Blob)>,
+    proven: Vec<(Arc<EpochProof>, Verified<CheckpointCertificate>, Blob)>,
 }
 
 impl Genesis {
@@ -264,7 +265,7 @@ impl VerifiedGenesis {
         let chain = Verifier::new(Arc::clone(self), scheme).chain(epoch_proofs)?;
         let proven = chain.into_iter().map(|link| {
             let record = link.epoch_proof.proved_record().expect("it was just verified");
-            (link.epoch_proof, record)
+            (link.epoch_proof, link.certificate, record)
         });
         Ok(Arc::new(VerifiedGenesis { proven: proven.collect(), ..VerifiedGenesis::clone(self) }))
     }
@@ -272,11 +273,11 @@ impl VerifiedGenesis {
     /// The epochs that the cluster file proves, from epoch 1 on.
     pub fn proven_epochs(self: &Arc<Self>) -> Vec<VerifiedEpochProof> {
         let mut epoch = ActiveEpoch::first(Arc::clone(self));
-        let follow = |(epoch_proof, record): &(Arc<EpochProof>, Blob)| {
-            epoch = epoch.followed_by(record).expect("the chain was verified");
-            VerifiedEpochProof { epoch_proof: Arc::clone(epoch_proof), epoch: Arc::clone(&epoch) }
+        let follow = |(epoch_proof, certificate, record): (_, _, Blob)| {
+            epoch = epoch.followed_by(&record).expect("the chain was verified");
+            VerifiedEpochProof { epoch_proof, certificate, epoch: Arc::clone(&epoch) }
         };
-        self.proven.iter().map(follow).collect()
+        self.proven.iter().cloned().map(follow).collect()
     }
 
     /// The latest epoch that the cluster file proves.

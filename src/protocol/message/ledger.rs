@@ -1,11 +1,11 @@
 //! The records of snapshots and ledgers, and the queries with which clients fetch them (LG).
 
 use super::batch::Batch;
-use super::certificate::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
 use super::epoch::EpochProof;
 use bincode::{Decode, Encode};
 use quorate_core::types::{Epoch, Seq};
 use quorate_core::wire::List;
+use quorate_pbft::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
 use quorate_state::tree::{Part, Path, Tree, TreeDownload};
 
 /// One record of a snapshot or a ledger (the exported history of batches), not verified yet. Where

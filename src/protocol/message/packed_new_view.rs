@@ -80,7 +80,7 @@ impl PackedNewView {
     /// Rebuilds the new-view, and gives up as soon as its encoding would exceed `max_bytes`.
     pub(crate) fn unpack(&self, max_bytes: usize) -> Result<Signed<NewView>, Reject> {
         let mut bytes_left = max_bytes;
-        let mut reserve = |bytes: usize| {
+        let mut reserve = |bytes: usize| -> Result<(), Reject> {
             bytes_left = bytes_left.checked_sub(bytes).ok_or(Reject::TooLarge)?;
             Ok(())
         };

@@ -1,6 +1,8 @@
 //! Reasons for rejecting a message. The metric `quorate_rejected_messages_total` counts them by
 //! cause.
 
+use quorate_pbft::MessageError;
+
 /// Why a message was rejected. A rejected message is counted in the metric, and has no other
 /// effect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -89,4 +91,30 @@ pub enum Reject {
     WrongNonce,
     /// The certificate is not newer than the known one.
     OldCertificate,
+}
+
+impl From<MessageError> for Reject {
+    fn from(error: MessageError) -> Reject {
+        match error {
+            MessageError::UnknownAuthor => Reject::UnknownAuthor,
+            MessageError::BadSignature => Reject::BadSignature,
+            MessageError::WrongRole => Reject::WrongRole,
+            MessageError::OutOfRange => Reject::OutOfRange,
+            MessageError::TooLarge => Reject::TooLarge,
+            MessageError::BadCertificate => Reject::BadCertificate,
+            MessageError::BadViewChange => Reject::BadViewChange,
+            MessageError::BadNewView => Reject::BadNewView,
+            MessageError::NoConflict => Reject::NoConflict,
+            MessageError::ContradictsProvenEnd => Reject::ContradictsClusterFile,
+            MessageError::FromSelf => Reject::FromSelf,
+            MessageError::OldView => Reject::OldView,
+            MessageError::FutureView => Reject::FutureView,
+            MessageError::ChangingViews => Reject::ChangingViews,
+            MessageError::BelowWindow => Reject::BelowWindow,
+            MessageError::AboveWindow => Reject::AboveWindow,
+            MessageError::Duplicate => Reject::Duplicate,
+            MessageError::Conflict => Reject::Conflict,
+            MessageError::NotChosen => Reject::NotChosen,
+        }
+    }
 }

@@ -28,11 +28,10 @@
 //! on timing, or on which replicas check.
 
 use super::batch::{Batch, BatchItem};
-use super::bodies::{PrePrepare, Prepare, Signed};
 use super::command::{Command, MAX_COMMAND_SIGNATURES};
 use super::reject::Reject;
-use super::verified::Verified;
 use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Timestamp};
+use quorate_pbft::{PrePrepare, Prepare, Signed, Verified};
 use std::collections::BTreeSet;
 
 /// The batch that came with a pre-prepare. Its digest matches.

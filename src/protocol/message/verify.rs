@@ -1,37 +1,31 @@
 //! The verifier: turns received messages into verified ones.
 //!
 //! It needs only the genesis and the voting keys of one epoch, so it can run on any thread. Rules
-//! that need state are checked by the replica. The verifier collects all signatures of a message,
-//! including those in certificates, removes duplicates, and verifies them together.
+//! that need state are checked by the replica. The rules of PBFT's own messages are in
+//! [`quorate_pbft`], and this file adds those of all others.
 
 use super::batch::{Batch, BatchItem, NULL};
 use super::bodies::{
-    Author, Body, Confirmation, MAX_REPORTED_TIMERS, NewView, NextKey, PrePrepare, Prepare,
-    ReceiptBody, Request, Signed, TimerReport, ViewChange,
+    Author, Body, Confirmation, MAX_REPORTED_TIMERS, NextKey, ReceiptBody, Request, TimerReport,
 };
-use super::certificate::{Certificate, Claim, CommitCertificate, Endorsement, PreparedCertificate};
 use super::command::{Command, MAX_COMMAND_BYTES};
 use super::envelope::{
-    ClientMessage, Fetch, PeerMessage, StartAnswer, StatusMessage, VerifiedClientMessage,
-    VerifiedPeerMessage, VerifiedStartAnswer,
+    ClientMessage, Fetch, PeerMessage, StatusMessage, VerifiedClientMessage, VerifiedPeerMessage,
 };
 use super::epoch::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use super::genesis::VerifiedGenesis;
-use super::new_view;
 use super::reject::Reject;
 use super::transport::MAX_OFFERED;
-use super::verified::Verified;
 use super::verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};
-use super::vote::Evidence;
-use quorate_core::crypto::{self, Check, PublicKey, Scheme};
-use quorate_core::types::{Committee, Epoch, MAX_REPLICA_IDS, ReplicaId, RequestNumber, Seq, View};
+use quorate_core::crypto::{Check, Scheme};
+use quorate_core::types::{Epoch, MAX_REPLICA_IDS, RequestNumber, View};
 use quorate_core::wire;
+use quorate_pbft::{
+    Checkable, CommitCertificate, PrePrepare, Signed, Verified, require_number, require_place,
+    require_view, verify_signatures,
+};
 use quorate_state::stream::MAX_PREVIOUS_RANGES;
 use std::sync::Arc;
-
-/// The maximum number of signed votes in the answer to a starting replica's query: one of each
-/// kind.
-const MAX_SIGNATURES: usize = 6;
 
 /// Maximum epoch proofs in a message.
 pub const MAX_EPOCH_PROOFS: usize = 16;
@@ -125,17 +119,17 @@ impl<S: Scheme> Verifier<S> {
     /// Verifies a replica's message.
     pub fn peer(&self, message: PeerMessage) -> Result<VerifiedPeerMessage, Reject> {
         Ok(match message {
-            PeerMessage::Relay(request) => VerifiedPeerMessage::Relay(self.request(request)?),
-            PeerMessage::NextKey(next) => VerifiedPeerMessage::NextKey(self.signed(next)?),
+            PeerMessage::Relay(request) => VerifiedPeerMessage::Relay(self.verify(request)?),
+            PeerMessage::NextKey(next) => VerifiedPeerMessage::NextKey(self.verify(next)?),
             PeerMessage::TimerReport(report) => {
-                VerifiedPeerMessage::TimerReport(self.signed(report)?)
+                VerifiedPeerMessage::TimerReport(self.verify(report)?)
             }
             PeerMessage::Propose(proposal, batch) => self.proposal(proposal, batch)?,
-            PeerMessage::Prepare(vote) => VerifiedPeerMessage::Prepare(self.signed(vote)?),
-            PeerMessage::Commit(vote) => VerifiedPeerMessage::Commit(self.signed(vote)?),
-            PeerMessage::Checkpoint(vote) => VerifiedPeerMessage::Checkpoint(self.signed(vote)?),
+            PeerMessage::Prepare(vote) => VerifiedPeerMessage::Prepare(self.verify(vote)?),
+            PeerMessage::Commit(vote) => VerifiedPeerMessage::Commit(self.verify(vote)?),
+            PeerMessage::Checkpoint(vote) => VerifiedPeerMessage::Checkpoint(self.verify(vote)?),
             PeerMessage::ViewChange(view_change) => {
-                VerifiedPeerMessage::ViewChange(self.signed(view_change)?)
+                VerifiedPeerMessage::ViewChange(self.verify(view_change)?)
             }
             PeerMessage::Complaint(view) => {
                 require_view(view)?;
@@ -146,9 +140,9 @@ impl<S: Scheme> Verifier<S> {
                 ensure(offer.items.len() <= MAX_OFFERED, Reject::TooLarge)?;
                 VerifiedPeerMessage::Offer(offer)
             }
-            PeerMessage::NewView(new_view) => VerifiedPeerMessage::NewView(self.signed(new_view)?),
+            PeerMessage::NewView(new_view) => VerifiedPeerMessage::NewView(self.verify(new_view)?),
             PeerMessage::Stable(certificate) => {
-                VerifiedPeerMessage::Stable(self.certificate(certificate)?)
+                VerifiedPeerMessage::Stable(self.verify(certificate)?)
             }
             PeerMessage::Status(status) => VerifiedPeerMessage::Status(self.status(status)?),
             PeerMessage::Fetch(fetch) => VerifiedPeerMessage::Fetch(self.fetch(fetch)?),
@@ -165,9 +159,12 @@ impl<S: Scheme> Verifier<S> {
                 VerifiedPeerMessage::NoState(seq)
             }
             PeerMessage::StartQuery(nonce) => VerifiedPeerMessage::StartQuery(nonce),
-            PeerMessage::StartAnswer(answer) => self.start_answer(*answer)?,
+            PeerMessage::StartAnswer(answer) => {
+                let answer = answer.verify(self.epoch.context(), &self.scheme)?;
+                VerifiedPeerMessage::StartAnswer(Box::new(answer))
+            }
             PeerMessage::Evidence(evidence) => {
-                VerifiedPeerMessage::Evidence(self.evidence(evidence)?)
+                VerifiedPeerMessage::Evidence(self.verify(evidence)?)
             }
             PeerMessage::EpochProofs(epoch_proofs) => {
                 VerifiedPeerMessage::EpochProofs(self.epoch_proofs(epoch_proofs.0)?)
@@ -182,7 +179,7 @@ impl<S: Scheme> Verifier<S> {
             |operation: &[u8]| ensure(operation.len() as u64 <= limit, Reject::TooLarge);
         Ok(match message {
             ClientMessage::Request(request) => {
-                VerifiedClientMessage::Request(self.request(request)?)
+                VerifiedClientMessage::Request(self.verify(request)?)
             }
             ClientMessage::Read(number, operation) => {
                 require_size(&operation)?;
@@ -204,28 +201,12 @@ impl<S: Scheme> Verifier<S> {
         })
     }
 
-    /// Verifies a signed body, including the certificates in it.
-    pub fn signed<T: Body + Rules>(
-        &self,
-        signed: Signed<T>,
-    ) -> Result<Verified<Signed<T>>, Reject> {
-        let mut checks = SignatureChecks::new(self.context());
-        checks.signed(&signed)?;
-        self.verify_signatures(checks)?;
-        Ok(Verified::new(signed))
-    }
-
-    /// Verifies a client's request.
-    pub fn request(&self, request: Signed<Request>) -> Result<Verified<Signed<Request>>, Reject> {
-        self.signed(request)
-    }
-
-    /// Verifies a certificate.
-    pub fn certificate<T: CertificateRules>(&self, certificate: T) -> Result<Verified<T>, Reject> {
-        let mut checks = SignatureChecks::new(self.context());
-        certificate.collect(&mut checks)?;
-        self.verify_signatures(checks)?;
-        Ok(Verified::new(certificate))
+    /// Verifies a signed body, a certificate or evidence, including all that is inside it.
+    pub fn verify<T: Checkable<Error: Into<Reject>>>(&self, value: T) -> Result<Verified<T>, Reject>
+    where
+        ActiveEpoch: AsRef<T::Context>,
+    {
+        Verified::check(value, (*self.epoch).as_ref(), &self.scheme).map_err(Into::into)
     }
 
     /// Verifies the epoch proofs in a message, which follow this epoch.
@@ -246,18 +227,16 @@ impl<S: Scheme> Verifier<S> {
         let mut checked = Vec::new();
         for epoch_proof in epoch_proofs {
             let verifier = Verifier { epoch, scheme: &self.scheme };
-            epoch = verifier.epoch_proof(&epoch_proof)?;
-            checked.push(VerifiedEpochProof {
-                epoch_proof: Arc::new(epoch_proof),
-                epoch: Arc::clone(&epoch),
-            });
+            let next = verifier.epoch_proof(epoch_proof)?;
+            epoch = Arc::clone(&next.epoch);
+            checked.push(next);
         }
         Ok(checked)
     }
 
     /// Verifies the proof of the next epoch.
-    fn epoch_proof(&self, epoch_proof: &EpochProof) -> Result<Arc<ActiveEpoch>, Reject> {
-        let certificate = self.certificate(epoch_proof.certificate.clone())?;
+    fn epoch_proof(&self, epoch_proof: EpochProof) -> Result<VerifiedEpochProof, Reject> {
+        let certificate = self.verify(epoch_proof.certificate.clone())?;
         let record = epoch_proof.proved_record().ok_or(Reject::BadEpochProof)?;
         let next = self.epoch.followed_by(&record).ok_or(Reject::BadEpochProof)?;
         // The certificate must be for the checkpoint at which the new epoch begins. The Merkle
@@ -271,18 +250,7 @@ impl<S: Scheme> Verifier<S> {
         let known = self.epoch.genesis().proof_after(self.epoch.number());
         let is_same = known.is_none_or(|known| known.has_checkpoint(&certificate));
         ensure(is_same, Reject::ContradictsClusterFile)?;
-        Ok(next)
-    }
-
-    /// Verifies evidence.
-    pub fn evidence(&self, evidence: Evidence) -> Result<Verified<Evidence>, Reject> {
-        if !evidence.is_conflict() {
-            return Err(Reject::NoConflict);
-        }
-        let mut checks = SignatureChecks::new(self.context());
-        evidence.collect(&mut checks)?;
-        self.verify_signatures(checks)?;
-        Ok(Verified::new(evidence))
+        Ok(VerifiedEpochProof { epoch_proof: Arc::new(epoch_proof), certificate, epoch: next })
     }
 
     fn proposal(
@@ -293,7 +261,7 @@ impl<S: Scheme> Verifier<S> {
         // The signature covers only the digest, so anybody who forwards the proposal could attach
         // another batch.
         require_body(proposal.body.digest, batch.as_ref())?;
-        let proposal = self.signed(proposal)?;
+        let proposal = self.verify(proposal)?;
         let proposed = batch.map_or(Proposed::Null, |batch| self.proposed(batch));
         Ok(VerifiedPeerMessage::Propose(proposal, proposed))
     }
@@ -306,7 +274,7 @@ impl<S: Scheme> Verifier<S> {
         if batch.is_some() {
             require_body(certificate.digest(), batch.as_ref())?;
         }
-        Ok(VerifiedPeerMessage::Decided(self.certificate(certificate)?, batch))
+        Ok(VerifiedPeerMessage::Decided(self.verify(certificate)?, batch))
     }
 
     /// Checks the limits of a batch. The clients' signatures are left for later, because verifying
@@ -332,13 +300,13 @@ impl<S: Scheme> Verifier<S> {
     }
 
     pub(super) fn check_items(&self, items: &[BatchItem]) -> Verdict {
-        let mut checks = SignatureChecks::new(self.context());
+        let mut signatures = Vec::new();
         let collected = items.iter().try_for_each(|item| match item {
-            BatchItem::Request(request) => checks.signed(request),
-            BatchItem::NextKey(next) => checks.signed(next),
-            BatchItem::TimerReport(report) => checks.signed(report),
+            BatchItem::Request(request) => request.check(&self.epoch, &mut signatures),
+            BatchItem::NextKey(next) => next.check(&self.epoch, &mut signatures),
+            BatchItem::TimerReport(report) => report.check(&self.epoch, &mut signatures),
         });
-        match collected.and_then(|()| self.verify_signatures(checks)) {
+        match collected.and_then(|()| Ok(verify_signatures(signatures, &self.scheme)?)) {
             // `BadSignature` would blame the peer that sent us the batch, which may be a correct
             // replica that only passed it on. A forged request is the fault of the primary, so it
             // gets its own reason.
@@ -376,147 +344,6 @@ impl<S: Scheme> Verifier<S> {
         }
         Ok(fetch)
     }
-
-    fn start_answer(&self, answer: StartAnswer) -> Result<VerifiedPeerMessage, Reject> {
-        if answer.held.len() > MAX_SIGNATURES {
-            return Err(Reject::TooLarge);
-        }
-        require_view(answer.view)?;
-        let mut checks = SignatureChecks::new(self.context());
-        if let Some(certificate) = &answer.highest {
-            certificate.collect(&mut checks)?;
-        }
-        if let Some(certificate) = &answer.stable {
-            certificate.collect(&mut checks)?;
-        }
-        for held in &answer.held {
-            held.collect(&mut checks)?;
-        }
-        self.verify_signatures(checks)?;
-        Ok(VerifiedPeerMessage::StartAnswer(Box::new(VerifiedStartAnswer {
-            nonce: answer.nonce,
-            view: answer.view,
-            highest: answer.highest.map(Verified::new),
-            stable: answer.stable.map(Verified::new),
-            held: answer.held.into_iter().map(Verified::new).collect(),
-        })))
-    }
-
-    fn context(&self) -> Context<'_> {
-        Context { epoch: &self.epoch, committee: self.epoch.committee() }
-    }
-
-    fn verify_signatures(&self, checks: SignatureChecks<'_>) -> Verdict {
-        let mut distinct = checks.collected;
-        distinct.sort_unstable();
-        distinct.dedup();
-        ensure(self.scheme.verify_all(&distinct), Reject::BadSignature)
-    }
-}
-
-#[derive(Clone, Copy)]
-struct Context<'a> {
-    epoch: &'a ActiveEpoch,
-    committee: Committee,
-}
-
-/// Collects the signatures of a message while its rules are checked.
-pub struct SignatureChecks<'a> {
-    context: Context<'a>,
-    collected: Vec<Check>,
-}
-
-/// The rules of a body that need no state.
-pub trait Rules {
-    /// Checks the body, and collects the signatures in it.
-    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict;
-
-    /// Checks the rules that apply only when a quorum has signed the body. A single vote is not
-    /// rejected for breaking them, because even a correct replica can do so, for example if its
-    /// state has diverged.
-    fn quorum_rules(&self, _: &ActiveEpoch) -> Verdict {
-        Ok(())
-    }
-}
-
-/// A certificate that can be verified on its own.
-pub trait CertificateRules {
-    /// Checks the members, and collects their signatures.
-    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict;
-}
-
-impl<'a> SignatureChecks<'a> {
-    fn new(context: Context<'a>) -> SignatureChecks<'a> {
-        SignatureChecks { context, collected: Vec::new() }
-    }
-
-    /// Looks up the key that must have signed a body that does not name its own key.
-    fn key(&self, author: Author) -> Result<PublicKey, Reject> {
-        let key = match author {
-            Author::Replica(id) => self.context.epoch.voting_key(id),
-            // A client's request names its own signing key, so there is nothing to look up.
-            Author::Client(_) => None,
-        };
-        key.ok_or(Reject::UnknownAuthor)
-    }
-
-    pub(super) fn signed<T: Body + Rules>(&mut self, signed: &Signed<T>) -> Verdict {
-        signed.body.rules(self)?;
-        self.signature(signed)
-    }
-
-    fn signature<T: Body>(&mut self, signed: &Signed<T>) -> Verdict {
-        self.add(&signed.body, signed.signature)
-    }
-
-    pub(super) fn both_signatures<T: Body>(
-        &mut self,
-        first: &Signed<T>,
-        second: &Signed<T>,
-    ) -> Verdict {
-        self.signature(first)?;
-        self.signature(second)
-    }
-
-    fn add<T: Body>(&mut self, body: &T, signature: crypto::Signature) -> Verdict {
-        let key = body.named_key().map_or_else(|| self.key(body.author()), Ok)?;
-        let epoch = self.context.epoch;
-
-        // A replica's signature counts in one epoch only. A client's request must survive the
-        // change of the epoch, so its signature covers the cluster's id instead of the epoch's.
-        let signed_for = match body.author() {
-            Author::Replica(_) => epoch.id(),
-            Author::Client(_) => epoch.cluster().domain(),
-        };
-        let statement = body.statement(signed_for);
-        self.collected.push(Check { key, statement, signature });
-        Ok(())
-    }
-
-    /// Requires exactly `needed` members in strictly ascending order.
-    ///
-    /// The order rules out that one replica counts twice. The exact count bounds the signatures
-    /// that a certificate can make us check.
-    fn members(&self, members: &[Endorsement], needed: usize) -> Verdict {
-        let ordered = members.windows(2).all(|pair| pair[0].by < pair[1].by);
-        ensure(members.len() == needed && ordered, Reject::BadCertificate)
-    }
-
-    fn require_primary(&self, by: ReplicaId, view: View) -> Verdict {
-        ensure(self.context.committee.primary(view) == by, Reject::WrongRole)
-    }
-
-    /// Rejects a sequence number beyond the end of this epoch, if our cluster file proves where the
-    /// epoch ended. Removed replicas may have kept their voting keys, and could otherwise extend
-    /// the history of an epoch that has ended (EP-9).
-    fn require_in_epoch(&self, seq: Seq) -> Verdict {
-        let end = self.context.epoch.proven_end();
-        ensure(end.is_none_or(|end| seq <= end), Reject::ContradictsClusterFile)
-    }
-
-    fn window(&self) -> u64 {
-        self.context.epoch.parameters.window
-    }
 }
 
 fn ensure(holds: bool, reject: Reject) -> Verdict {
@@ -533,27 +360,35 @@ fn require_body(digest: quorate_core::types::Digest, batch: Option<&Batch>) -> V
     ensure(matches, Reject::WrongDigest)
 }
 
-fn require_view(view: View) -> Verdict {
-    ensure(view.is_plausible(), Reject::OutOfRange)
+/// The rules of a body that need no state.
+pub(super) trait Rules: Body {
+    /// Checks the body, and collects the signatures in it.
+    fn rules(&self, epoch: &ActiveEpoch, signatures: &mut Vec<Check>) -> Verdict;
 }
 
-/// Refuses numbers so high that later arithmetic could overflow.
-fn require_number(seq: Seq) -> Verdict {
-    ensure(seq.0 < u64::MAX / 2, Reject::OutOfRange)
-}
+/// Checks the rules of a body, and collects its signature with the key that must have made it.
+pub(super) fn check_body(
+    signed: &Signed<impl Rules>,
+    epoch: &ActiveEpoch,
+    signatures: &mut Vec<Check>,
+) -> Verdict {
+    let body = &signed.body;
+    body.rules(epoch, signatures)?;
 
-fn require_place(view: View, seq: Seq) -> Verdict {
-    // Sequence number 0 stands for the state before the first batch, so nobody can vote on it.
-    if seq == Seq::GENESIS {
-        return Err(Reject::OutOfRange);
-    }
-    require_view(view)?;
-    require_number(seq)
+    // A replica's signature counts in one epoch only. A client's request must survive the change of
+    // the epoch, so its signature covers the cluster's id instead of the epoch's.
+    let (listed_key, domain) = match body.author() {
+        Author::Replica(id) => (epoch.voting_key(id), epoch.id()),
+        Author::Client(_) => (None, epoch.cluster().domain()),
+    };
+    let key = body.named_key().or(listed_key).ok_or(Reject::UnknownAuthor)?;
+    signatures.push(Check { key, statement: body.statement(domain), signature: signed.signature });
+    Ok(())
 }
 
 impl Rules for Request {
-    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        let parameters = &checks.context.epoch.parameters;
+    fn rules(&self, epoch: &ActiveEpoch, signatures: &mut Vec<Check>) -> Verdict {
+        let parameters = &epoch.parameters;
         let bytes: u64 = self.operations.iter().map(|operation| operation.len() as u64).sum();
         if self.operations.len() as u64 > parameters.bundle_operations
             || bytes > parameters.bundle_bytes
@@ -574,188 +409,36 @@ impl Rules for Request {
         ensure(commands.next().is_none() && command.len() <= MAX_COMMAND_BYTES, Reject::TooLarge)?;
         let command =
             Command::from_operation(command).and_then(Result::ok).ok_or(Reject::Malformed)?;
-        checks.collected.extend(command.checks(&checks.context.epoch.cluster())?);
+        signatures.extend(command.checks(&epoch.cluster())?);
         Ok(())
     }
 }
 
 impl Rules for NextKey {
-    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
+    fn rules(&self, _: &ActiveEpoch, _: &mut Vec<Check>) -> Verdict {
         ensure(self.key.listed().is_ok(), Reject::WrongNextKey)
     }
 }
 
 impl Rules for TimerReport {
-    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
+    fn rules(&self, _: &ActiveEpoch, _: &mut Vec<Check>) -> Verdict {
         let is_empty = self.ended.is_empty() && self.future_time.is_none();
         ensure(!is_empty && self.ended.len() <= MAX_REPORTED_TIMERS, Reject::WrongTimer)
     }
 }
 
-impl Rules for PrePrepare {
-    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        require_place(self.view, self.seq)?;
-        checks.require_primary(self.by, self.view)
-    }
-}
-
-impl Rules for Prepare {
-    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        checks.require_in_epoch(self.seq)?;
-        require_place(self.view, self.seq)?;
-        // The pre-prepare is already the primary's vote. If it could also send a prepare, the
-        // primary would count twice towards the quorum.
-        match checks.require_primary(self.by, self.view) {
-            Ok(()) => Err(Reject::WrongRole),
-            Err(_) => Ok(()),
-        }
-    }
-}
-
-impl Rules for super::bodies::Commit {
-    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        checks.require_in_epoch(self.seq)?;
-        require_place(self.view, self.seq)
-    }
-}
-
-impl Rules for super::bodies::Checkpoint {
-    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        checks.require_in_epoch(self.seq)?;
-        require_place(View::FIRST, self.seq)?;
-
-        // A protocol version that is newer than ours may take its checkpoints at other sequence
-        // numbers, so we check the position only for versions that we know (EP-22).
-        let epoch = &checks.context.epoch;
-        ensure(epoch.has_later_version() || epoch.is_checkpoint(self.seq), Reject::OutOfRange)
-    }
-
-    fn quorum_rules(&self, epoch: &ActiveEpoch) -> Verdict {
-        // A single replica whose state has diverged may sign a wrong digest. But if a quorum
-        // certifies another final state for the epoch than the one that our cluster file proves,
-        // the former members are forging history (EP-9).
-        let end = epoch.genesis().proof_after(epoch.number()).map(|proof| &proof.certificate);
-        let agrees = end.is_none_or(|end| end.seq() != self.seq || end.digest() == self.digest);
-        ensure(agrees, Reject::ContradictsClusterFile)
-    }
-}
-
-impl Rules for ViewChange {
-    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        require_view(self.view)?;
-        // A correct replica prepares only within its window, so it never has more certificates than
-        // that. Rejecting longer lists bounds the signatures that we must verify.
-        if self.view == View::FIRST || self.prepared.len() as u64 > checks.window() {
-            return Err(Reject::BadViewChange);
-        }
-        if let Some(certificate) = &self.stable {
-            certificate.collect(checks)?;
-        }
-        let mut previous = self.stable_seq(checks.context.epoch.start());
-        let end = previous.plus(checks.window());
-        for certificate in &self.prepared {
-            // The new view fills each gap below the highest certificate with a null batch, so a
-            // sequence number far beyond the window would make the new-view message huge.
-            let is_in_order = previous < certificate.seq() && certificate.seq() <= end;
-
-            // A view-change may contain only certificates from views before the one that it asks
-            // for.
-            let is_earlier = certificate.view() < self.view;
-            if !is_in_order || !is_earlier {
-                return Err(Reject::BadViewChange);
-            }
-            certificate.collect(checks)?;
-            previous = certificate.seq();
-        }
-        Ok(())
-    }
-}
-
-impl Rules for NewView {
-    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        require_view(self.view)?;
-        if self.view == View::FIRST {
-            return Err(Reject::BadNewView);
-        }
-        checks.require_primary(self.by, self.view)?;
-        // We check the view-changes first, because the work of computing the expected pre-prepares
-        // is bounded only if the view-changes are valid.
-        self.check_view_changes(checks)?;
-        self.check_pre_prepares(checks)
-    }
-}
-
 impl Rules for Confirmation {
-    fn rules(&self, _: &mut SignatureChecks<'_>) -> Verdict {
+    fn rules(&self, _: &ActiveEpoch, _: &mut Vec<Check>) -> Verdict {
         Ok(())
     }
 }
 
 impl Rules for ReceiptBody {
-    fn rules(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        checks.require_in_epoch(self.seq)?;
+    fn rules(&self, epoch: &ActiveEpoch, _: &mut Vec<Check>) -> Verdict {
+        epoch.context().require_in_epoch(self.seq)?;
         require_place(View::FIRST, self.seq)?;
         if self.number == RequestNumber(0) {
             return Err(Reject::OutOfRange);
-        }
-        Ok(())
-    }
-}
-
-impl NewView {
-    /// Requires valid view-changes of a quorum of distinct replicas, all for this view.
-    fn check_view_changes(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        // With fewer view-changes than a quorum, or with two from one replica, the primary could
-        // leave out all correct replicas that have committed a decided batch.
-        let is_quorum = self.view_changes.len() == checks.context.committee.quorum();
-        let are_distinct =
-            self.view_changes.windows(2).all(|pair| pair[0].body.by < pair[1].body.by);
-        ensure(is_quorum && are_distinct, Reject::BadNewView)?;
-
-        // A view-change for an earlier view would lack the certificates of any batches that its
-        // author has committed since signing it.
-        let are_current = self.view_changes.iter().all(|change| change.body.view == self.view);
-        ensure(are_current, Reject::BadNewView)?;
-
-        self.view_changes.iter().try_for_each(|change| checks.signed(change))
-    }
-
-    /// Requires exactly the pre-prepares that follow from the view-changes (VC-11). The primary may
-    /// choose which view-changes form its quorum, but they then determine the batches.
-    fn check_pre_prepares(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        let view_changes = self.view_changes.iter().map(|change| &change.body);
-        let expected = new_view::choose(checks.context.epoch.start(), view_changes)
-            .chosen
-            .into_iter()
-            .map(|(seq, digest)| PrePrepare { view: self.view, seq, digest, by: self.by });
-        let proposed = self.pre_prepares.iter().map(|proposal| proposal.body);
-        ensure(proposed.eq(expected), Reject::BadNewView)?;
-
-        self.pre_prepares.iter().try_for_each(|proposal| checks.signed(proposal))
-    }
-}
-
-impl CertificateRules for PreparedCertificate {
-    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        checks.members(self.prepares(), checks.context.committee.quorum() - 1)?;
-        checks.signed(self.proposal())?;
-        for member in self.prepares() {
-            let vote: Prepare = self.prepare_of(member);
-            vote.rules(checks).map_err(|_| Reject::BadCertificate)?;
-            checks.add(&vote, member.signature)?;
-        }
-        Ok(())
-    }
-}
-
-impl<C: Claim<Body: Rules>> CertificateRules for Certificate<C> {
-    fn collect(&self, checks: &mut SignatureChecks<'_>) -> Verdict {
-        checks.members(self.endorsements(), checks.context.committee.quorum())?;
-        for member in self.endorsements() {
-            let body = self.body_of(member);
-            body.rules(checks)?;
-            body.quorum_rules(checks.context.epoch)?;
-            checks.add(&body, member.signature)?;
         }
         Ok(())
     }

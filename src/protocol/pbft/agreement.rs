@@ -1,15 +1,15 @@
 //! The state of one replica in one epoch. The algorithm is in the files beside this one.
 
+use crate::NULL;
 use crate::certificates::Certificates;
 use crate::checkpoints::Checkpoints;
 use crate::views::Views;
 use crate::vote_guard::VoteGuard;
 use crate::vote_reservation::VoteReservation;
 use crate::{Event, Message, Output, Record};
+use crate::{Evidence, MessageError, Verified};
 use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
-use quorate_message::batch::NULL;
-use quorate_message::{Evidence, Reject, Verified};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -140,8 +140,8 @@ impl Agreement {
 
     /// Rejects a message that this replica has signed itself, which a peer may have sent back. We
     /// count our own votes only when we sign them, because that is when they are logged.
-    pub(crate) fn require_other(&self, author: ReplicaId) -> Result<(), Reject> {
-        if author == self.id { Err(Reject::FromSelf) } else { Ok(()) }
+    pub(crate) fn require_other(&self, author: ReplicaId) -> Result<(), MessageError> {
+        if author == self.id { Err(MessageError::FromSelf) } else { Ok(()) }
     }
 
     pub(crate) fn persist(&mut self, record: Record) {

@@ -4,8 +4,8 @@
 //! covers them. Prepared certificates go into this replica's view-changes. Commit certificates tell
 //! the replica what to execute, and convince peers that are behind.
 
+use crate::{CommitCertificate, PreparedCertificate, Verified};
 use quorate_core::types::{Digest, Seq};
-use quorate_message::{CommitCertificate, PreparedCertificate, Verified};
 use std::collections::BTreeMap;
 
 /// The certificates above the stable checkpoint.

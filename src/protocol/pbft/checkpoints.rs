@@ -2,8 +2,8 @@
 
 use crate::tally::{Counted, Tally};
 use crate::{Agreement, Event, Message, Record};
+use crate::{Checkpoint, CheckpointCertificate, MessageError, Signed, Verified};
 use quorate_core::types::{Digest, Seq};
-use quorate_message::{Checkpoint, CheckpointCertificate, Reject, Signed, Verified};
 use std::collections::BTreeMap;
 
 pub(crate) struct Checkpoints {
@@ -97,14 +97,17 @@ impl Agreement {
     }
 
     /// Counts the checkpoint vote of a peer.
-    pub fn on_checkpoint(&mut self, vote: Verified<Signed<Checkpoint>>) -> Result<(), Reject> {
+    pub fn on_checkpoint(
+        &mut self,
+        vote: Verified<Signed<Checkpoint>>,
+    ) -> Result<(), MessageError> {
         let Checkpoint { seq, by, .. } = vote.body;
         self.require_other(by)?;
         if !self.checkpoints.is_open(seq) {
-            return Err(Reject::BelowWindow);
+            return Err(MessageError::BelowWindow);
         }
         if seq > self.window_end() {
-            return Err(Reject::AboveWindow);
+            return Err(MessageError::AboveWindow);
         }
         let tally = self.checkpoints.votes.entry(seq).or_default();
         if let Counted::Conflicting(earlier) = tally.count(vote.clone())? {
@@ -187,12 +190,12 @@ impl Agreement {
     }
 
     /// Rejects a sequence number that is outside the window.
-    pub fn require_window(&self, seq: Seq) -> Result<(), Reject> {
+    pub fn require_window(&self, seq: Seq) -> Result<(), MessageError> {
         if seq <= self.stable() {
-            return Err(Reject::BelowWindow);
+            return Err(MessageError::BelowWindow);
         }
         if seq > self.window_end() {
-            return Err(Reject::AboveWindow);
+            return Err(MessageError::AboveWindow);
         }
         Ok(())
     }

@@ -54,9 +54,9 @@
 //!    certificate has the highest view. It fills gaps with the **null batch**, which does nothing
 //!    ([`new_view::choose`]). We call these batches **chosen**. The primary sends them in a
 //!    **new-view**, together with the view-changes ([`send_new_view`]).
-//! 3. Each backup's [`Verifier`] repeats that computation, so the primary cannot cheat. Then all
-//!    replicas vote again on the chosen batches that any of them needs (`enter_view`), and
-//!    the normal case continues above them.
+//! 3. Each backup repeats that computation when it verifies the new-view, so the primary cannot
+//!    cheat. Then all replicas vote again on the chosen batches that any of them needs
+//!    (`enter_view`), and the normal case continues above them.
 //!
 //! Why no decided batch is lost: suppose that batch `B` was decided for number 7 in view 0. Then a
 //! quorum sent commits for it, say replicas 0, 1 and 2. Any quorum of view-changes, say from 1, 2
@@ -91,9 +91,10 @@
 //!
 //! **For safety:**
 //!
-//! 1. Pass only what a [`Verifier`] of this epoch has verified, and give all members the same
-//!    committee, domain, start and window as that verifier. It checks signatures, certificates,
-//!    that only a view's primary proposes, and that a new-view follows from its view-changes.
+//! 1. Verify each message with [`Verified::check`] and the [`EpochContext`] of this epoch, and give
+//!    all members the same committee, domain, start and window as that context. This checks
+//!    signatures, certificates, that only a view's primary proposes, and that a new-view follows
+//!    from its view-changes.
 //! 2. After each call, take all outputs with [`poll`], and append each [`Record`] to the log, in
 //!    order. Nothing may leave the replica, or reach its disk outside the log, before all earlier
 //!    records are synced; the one exception is [`Output::SendNow`]. That includes decisions and
@@ -154,19 +155,15 @@
 //! | | `sync_vote` | the caller, for [`Output::Persist`] |
 //! | | `release` | [`stop`]; a reservation in a later view; [`log_head`] |
 //!
-//! Two pieces of the algorithm are in the crate `quorate-message`, because the [`Verifier`] needs
-//! them to check a message before an `Agreement` sees it. Read them with `view_change.rs`.
-//!
-//! | file in `message` | piece | function |
-//! | --- | --- | --- |
-//! | `new_view.rs` | which batches a new view must keep | [`new_view::choose`] |
-//! | `verify.rs` | the check that a new-view follows from a quorum of view-changes | `check_view_changes`, `check_pre_prepares` |
+//! `new_view.rs` chooses the batches that a new view must keep, and `messages/checks.rs` has the
+//! rules by which a backup checks that choice. Read both with `view_change.rs`.
 //!
 //! On a first reading, skip `vote_reservation.rs` and `rollback.rs`: PBFT works without them.
 //!
 //! Each signature passes `vote_guard.rs`, which panics rather than sign two conflicting votes, or
 //! one in a view that was left. `rollback.rs` notices a log that has lost data. The other files
-//! hold data: `views`, `slot` and `tally` that of one view, and `certificates` what outlives it.
+//! hold data: `views`, `slot` and `tally` that of one view, `certificates` what outlives it, and
+//! `messages` what the replicas send.
 //!
 //! [`accept`]: Agreement::accept
 //! [`begin_voting`]: Agreement::begin_voting
@@ -187,8 +184,6 @@
 //! [`start_view_change`]: Agreement::start_view_change
 //! [`stop`]: Agreement::stop
 //! [`vote_for_checkpoint`]: Agreement::vote_for_checkpoint
-//! [`new_view::choose`]: quorate_message::new_view::choose
-//! [`Verifier`]: quorate_message::Verifier
 
 #![warn(missing_docs, unreachable_pub)]
 
@@ -197,6 +192,8 @@ mod certificates;
 mod checkpoints;
 #[cfg(feature = "testing")]
 mod invariants;
+mod messages;
+pub mod new_view;
 mod normal_case;
 mod output;
 mod restart;
@@ -212,6 +209,7 @@ mod vote_reservation;
 
 pub use agreement::{Agreement, AgreementOptions};
 pub use certificates::Certificates;
+pub use messages::*;
 pub use normal_case::Admission;
 pub use output::{Event, Message, Output, Record, ReservableVote};
 pub use slot::Slot;

@@ -7,10 +7,8 @@
 use crate::tally::Counted;
 use crate::views::EarlyVote;
 use crate::{Agreement, Event, Message, Record, ReservableVote};
+use crate::{Commit, CommitCertificate, MessageError, PrePrepare, Prepare, Signed, Verified, Vote};
 use quorate_core::types::{Digest, Seq};
-use quorate_message::{
-    Commit, CommitCertificate, PrePrepare, Prepare, Reject, Signed, Verified, Vote,
-};
 use std::collections::BTreeSet;
 
 /// Tells the caller whether it must validate the batch of a pre-prepare that was not rejected.
@@ -70,7 +68,7 @@ impl Agreement {
     pub fn on_pre_prepare(
         &mut self,
         proposal: &Verified<Signed<PrePrepare>>,
-    ) -> Result<Admission, Reject> {
+    ) -> Result<Admission, MessageError> {
         let PrePrepare { view, seq, digest, by } = proposal.body;
         self.require_other(by)?;
         self.views.require_active(view)?;
@@ -83,31 +81,31 @@ impl Agreement {
                 return Ok(Admission::Accepted);
             }
             self.report_evidence(proposal.conflict(accepted));
-            return Err(Reject::Conflict);
+            return Err(MessageError::Conflict);
         }
 
         // The sequence numbers that the new-view covers may have been decided in an earlier view,
         // so the primary may not propose anything else for them. We accept the new-view's own
         // proposals in `accept_chosen`, as soon as they are in our window.
         if !self.views.is_free(seq) {
-            return Err(Reject::NotChosen);
+            return Err(MessageError::NotChosen);
         }
 
         // A backup logs its prepare, but not the proposal. So after a restart the slot is empty,
         // and only the vote guard, which remembers what we have signed, knows which batch we
         // accepted.
         if self.vote_guard.has_prepared_other(&proposal.body) {
-            return Err(Reject::Conflict);
+            return Err(MessageError::Conflict);
         }
         Ok(Admission::NeedsCheck)
     }
 
     /// Accepts a proposal whose batch the caller holds and has found valid.
-    pub fn accept(&mut self, proposal: Verified<Signed<PrePrepare>>) -> Result<(), Reject> {
+    pub fn accept(&mut self, proposal: Verified<Signed<PrePrepare>>) -> Result<(), MessageError> {
         // While the caller was checking the batch, we may have accepted another proposal or left
         // the view.
         if self.on_pre_prepare(&proposal)? == Admission::Accepted {
-            return Err(Reject::Duplicate);
+            return Err(MessageError::Duplicate);
         }
         self.batches.insert(proposal.body.digest);
         self.accept_proposal(proposal);
@@ -124,7 +122,7 @@ impl Agreement {
     }
 
     /// Counts the prepare of another backup.
-    pub fn on_prepare(&mut self, vote: Verified<Signed<Prepare>>) -> Result<(), Reject> {
+    pub fn on_prepare(&mut self, vote: Verified<Signed<Prepare>>) -> Result<(), MessageError> {
         let Prepare { view, seq, digest, by } = vote.body;
         self.require_other(by)?;
         if self.views.awaits(view) {
@@ -146,7 +144,7 @@ impl Agreement {
     }
 
     /// Counts the commit of another replica.
-    pub fn on_commit(&mut self, vote: Verified<Signed<Commit>>) -> Result<(), Reject> {
+    pub fn on_commit(&mut self, vote: Verified<Signed<Commit>>) -> Result<(), MessageError> {
         let Commit { view, seq, digest, by } = vote.body;
         self.require_other(by)?;
         if self.views.awaits(view) {
@@ -278,7 +276,7 @@ impl Agreement {
     pub fn on_commit_certificate(
         &mut self,
         certificate: Verified<CommitCertificate>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), MessageError> {
         self.require_window(certificate.seq())?;
         if !self.certificates.is_decided(certificate.seq()) {
             self.decide(certificate);

@@ -1,11 +1,11 @@
 //! The outputs of an agreement: records to log, messages to send, and events.
 
 use crate::views::EnteredView;
-use quorate_core::types::{Digest, ReplicaId, Seq, View};
-use quorate_message::{
+use crate::{
     Checkpoint, CheckpointCertificate, Commit, Evidence, NewView, PrePrepare, Prepare,
     PreparedCertificate, Signed, Verified, ViewChange, VoteId,
 };
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use std::sync::Arc;
 
 /// One result of a call. Handle them in the order in which [`poll`](crate::Agreement::poll)

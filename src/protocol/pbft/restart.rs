@@ -3,10 +3,8 @@
 use crate::agreement::Mode;
 use crate::views::EnteredView;
 use crate::{Agreement, AgreementOptions, Record};
+use crate::{Commit, CommitCertificate, PrePrepare, Prepare, PreparedCertificate, Verified};
 use quorate_core::types::View;
-use quorate_message::{
-    Commit, CommitCertificate, PrePrepare, Prepare, PreparedCertificate, Verified,
-};
 use std::sync::Arc;
 
 /// # Restarts

@@ -6,10 +6,8 @@
 
 use crate::Agreement;
 use crate::agreement::Mode;
+use crate::{Checkpoint, PrePrepare, Prepare, VerifiedStartAnswer, Vote, VoteId, VoteKind};
 use quorate_core::types::{Committee, Digest, ReplicaId};
-use quorate_message::{
-    Checkpoint, PrePrepare, Prepare, VerifiedStartAnswer, Vote, VoteId, VoteKind,
-};
 
 /// # A log that has lost data
 impl Agreement {

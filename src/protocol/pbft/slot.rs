@@ -3,10 +3,10 @@
 //! Whether the slot is prepared or committed is computed from these, never stored.
 
 use super::tally::Tally;
-use quorate_core::types::{Committee, Digest, Seq, View};
-use quorate_message::{
+use crate::{
     Commit, CommitCertificate, PrePrepare, Prepare, PreparedCertificate, Signed, Verified,
 };
+use quorate_core::types::{Committee, Digest, Seq, View};
 
 /// The proposal and the votes for one sequence number in the current view.
 #[derive(Clone, Default, Debug)]

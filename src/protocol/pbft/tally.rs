@@ -1,7 +1,7 @@
 //! Counts the votes of replicas for one sequence number, or for one checkpoint.
 
+use crate::{MessageError, Signed, Verified, Vote};
 use quorate_core::types::{Digest, ReplicaId};
-use quorate_message::{Reject, Signed, Verified, Vote};
 use std::collections::BTreeMap;
 
 /// Maximum conflicting votes kept for each replica.
@@ -31,12 +31,12 @@ pub(crate) enum Counted<T> {
 
 impl<T: Vote> Tally<T> {
     /// Counts a vote, once for each replica and digest.
-    pub(crate) fn count(&mut self, vote: Verified<Signed<T>>) -> Result<Counted<T>, Reject> {
+    pub(crate) fn count(&mut self, vote: Verified<Signed<T>>) -> Result<Counted<T>, MessageError> {
         let votes = self.votes.entry(vote.body.by()).or_default();
         if votes.len() >= MAX_VOTES_PER_REPLICA
             || votes.iter().any(|earlier| earlier.body.digest() == vote.body.digest())
         {
-            return Err(Reject::Duplicate);
+            return Err(MessageError::Duplicate);
         }
         let counted = match votes.first() {
             None => Counted::First,
@@ -101,7 +101,7 @@ mod invariants {
     use quorate_core::invariants::{Inspection, Invariants};
 
     impl<T: Vote> Tally<T> {
-        pub(crate) fn ids(&self) -> impl Iterator<Item = quorate_message::VoteId> {
+        pub(crate) fn ids(&self) -> impl Iterator<Item = crate::VoteId> {
             self.votes.values().flatten().map(|vote| vote.body.id())
         }
     }

@@ -5,8 +5,8 @@
 
 use crate::views::{EarlyVote, EnteredView};
 use crate::{Agreement, Event, Message, Record};
+use crate::{MessageError, NewView, PrePrepare, Signed, Verified, ViewChange, new_view};
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
-use quorate_message::{NewView, PrePrepare, Reject, Signed, Verified, ViewChange, new_view};
 use std::sync::Arc;
 
 /// # The view change
@@ -49,7 +49,7 @@ impl Agreement {
     pub fn on_view_change(
         &mut self,
         view_change: Verified<Signed<ViewChange>>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), MessageError> {
         let ViewChange { view, by, .. } = view_change.body;
         self.require_other(by)?;
 
@@ -63,12 +63,16 @@ impl Agreement {
         {
             if let Some(evidence) = view_change.conflict(earlier) {
                 self.report_evidence(Some(evidence));
-                return Err(Reject::Conflict);
+                return Err(MessageError::Conflict);
             }
-            return Err(if view < earlier.body.view { Reject::OldView } else { Reject::Duplicate });
+            return Err(if view < earlier.body.view {
+                MessageError::OldView
+            } else {
+                MessageError::Duplicate
+            });
         }
         if self.views.has_reached(view) {
-            return Err(Reject::OldView);
+            return Err(MessageError::OldView);
         }
 
         // One view-change does not make us leave our view, because its author may be faulty.
@@ -140,7 +144,7 @@ impl Agreement {
 
     /// Handles a new-view. The verifier has checked that it follows from a quorum of view-changes
     /// (VC-11). That proves the view, so we enter it even if we have sent no view-change for it.
-    pub fn on_new_view(&mut self, new_view: Verified<Signed<NewView>>) -> Result<(), Reject> {
+    pub fn on_new_view(&mut self, new_view: Verified<Signed<NewView>>) -> Result<(), MessageError> {
         let NewView { view, by, .. } = new_view.body;
         self.require_other(by)?;
 
@@ -152,7 +156,7 @@ impl Agreement {
             self.report_evidence(new_view.conflict(entered));
         }
         if self.views.has_reached(view) {
-            return Err(Reject::OldView);
+            return Err(MessageError::OldView);
         }
 
         // After a restart, we must still know which batches this new-view has chosen. Otherwise we

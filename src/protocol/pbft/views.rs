@@ -5,10 +5,10 @@
 //! votes together, and no vote of one view can be counted in another.
 
 use super::slot::Slot;
-use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
-use quorate_message::{
-    Commit, NewView, PrePrepare, Prepare, Reject, Signed, Verified, ViewChange, Vote, VoteId,
+use crate::{
+    Commit, MessageError, NewView, PrePrepare, Prepare, Signed, Verified, ViewChange, Vote, VoteId,
 };
+use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -111,15 +111,15 @@ impl Views {
     }
 
     /// Rejects a vote or proposal unless this replica has entered its view.
-    pub(crate) fn require_active(&self, view: View) -> Result<(), Reject> {
+    pub(crate) fn require_active(&self, view: View) -> Result<(), MessageError> {
         if view < self.current {
-            return Err(Reject::OldView);
+            return Err(MessageError::OldView);
         }
         if view > self.current {
-            return Err(Reject::FutureView);
+            return Err(MessageError::FutureView);
         }
         if !self.is_active() {
-            return Err(Reject::ChangingViews);
+            return Err(MessageError::ChangingViews);
         }
         Ok(())
     }

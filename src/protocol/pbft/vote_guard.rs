@@ -8,9 +8,9 @@
 //! the caller asks [`VoteGuard::allows`] before it signs. A failed assertion in this file is
 //! therefore a bug of this replica, and no received message can cause it.
 
+use crate::{PrePrepare, Signed, Verified, Vote, VoteId, VoteKind};
 use quorate_core::crypto::{Signer, SigningDomain};
 use quorate_core::types::{Digest, Seq, View};
-use quorate_message::{PrePrepare, Signed, Verified, Vote, VoteId, VoteKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -205,8 +205,8 @@ mod invariants {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Commit;
     use quorate_core::types::ReplicaId;
-    use quorate_message::Commit;
 
     /// VC-4
     #[test]

@@ -65,7 +65,7 @@ pub fn verify_evidence_record<S: Scheme>(
     let SavedEvidence { epoch_proofs, evidence } = record;
     let verifier = verifier_after(verifier, epoch_proofs).map_err(VerifyError::Evidence)?;
     let epoch = verifier.epoch();
-    let evidence = match verifier.evidence(evidence.clone()) {
+    let evidence = match verifier.verify(evidence.clone()) {
         Ok(evidence) => evidence,
         // The messages between the replicas of a later version may follow other rules.
         Err(_) if epoch.has_later_version() => {

@@ -18,7 +18,9 @@ use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, SessionId, Timestamp,
 };
 use quorate_core::wire::{self, Blob, List, Malformed};
-use quorate_message::{Body, EpochProof, ReceiptCertificate, Reject, Request, Signed, Verifier};
+use quorate_message::{
+    EpochProof, ReceiptCertificate, Reject, Request, Signable, Signed, Verifier,
+};
 
 /// The proof that an operation was executed, to be saved and shown to others.
 ///
@@ -47,7 +49,7 @@ pub struct Receipt {
 impl Receipt {
     /// The operation; `None` if the request has none under the certified number.
     pub fn operation(&self) -> Option<&Blob> {
-        operation(&self.request.body, self.certificate.number())
+        operation(&self.request.body, self.certificate.claim().number)
     }
 
     /// Encodes the receipt for a file or a message.
@@ -189,23 +191,22 @@ pub fn authenticate<S: Scheme>(
     }
     let verifier = verifier_after(verifier, epoch_proofs).map_err(InvalidReceipt::EpochProofs)?;
     let key = require_signature(&verifier, request)?;
-    let certificate =
-        verifier.certificate(certificate.clone()).map_err(InvalidReceipt::Certificate)?;
+    let certificate = verifier.verify(certificate.clone()).map_err(InvalidReceipt::Certificate)?;
     let requested_by = request.body.client;
-    let certified_for = certificate.client();
+    let certified_for = certificate.claim().client;
     if requested_by != certified_for {
         return Err(InvalidReceipt::OtherClient { requested_by, certified_for });
     }
-    let number = certificate.number();
+    let number = certificate.claim().number;
     let operation = operation(&request.body, number).ok_or(InvalidReceipt::OtherNumber(number))?;
-    if request.body.digest_of(operation) != certificate.operation() {
+    if request.body.digest_of(operation) != certificate.claim().operation {
         return Err(InvalidReceipt::OtherOperation(number));
     }
-    if Digest::of(result) != certificate.result() {
+    if Digest::of(result) != certificate.claim().result {
         return Err(InvalidReceipt::OtherResult);
     }
     let epoch = verifier.epoch();
-    let names = certificate.names();
+    let names = certificate.claim().names;
     let client_name = names.client().ok_or(InvalidReceipt::Certificate(Reject::Malformed))?;
     Ok(ProvedOperation {
         cluster: epoch.cluster(),
@@ -221,8 +222,8 @@ pub fn authenticate<S: Scheme>(
         party: names.party(),
         session: request.body.session,
         number,
-        seq: certificate.seq(),
-        time: certificate.time(),
+        seq: certificate.claim().seq,
+        time: certificate.claim().time,
         operation: operation.clone(),
         result: result.clone(),
         voters: certificate.voters().collect(),

@@ -708,15 +708,15 @@ impl VerifiedRecord {
             Record::PrePrepare(proposal, batch) => {
                 require_body(proposal.body.digest, batch.as_ref())?;
                 VerifiedRecord::Agreement(
-                    pbft::Record::PrePrepare(verifier.signed(proposal)?),
+                    pbft::Record::PrePrepare(verifier.verify(proposal)?),
                     batch,
                 )
             }
-            Record::Prepare(vote) => without_batch(pbft::Record::Prepare(verifier.signed(vote)?)),
+            Record::Prepare(vote) => without_batch(pbft::Record::Prepare(verifier.verify(vote)?)),
             Record::Prepared(certificate, batch) => {
                 require_body(certificate.digest(), batch.as_ref())?;
                 VerifiedRecord::Agreement(
-                    pbft::Record::Prepared(verifier.certificate(certificate)?),
+                    pbft::Record::Prepared(verifier.verify(certificate)?),
                     batch,
                 )
             }
@@ -724,21 +724,21 @@ impl VerifiedRecord {
                 if batch.as_ref().map_or(NULL, Batch::digest) != certificate.digest() {
                     return Err(Reject::WrongDigest);
                 }
-                VerifiedRecord::Decided(verifier.certificate(certificate)?, batch)
+                VerifiedRecord::Decided(verifier.verify(certificate)?, batch)
             }
             Record::Checkpoint(vote) => {
-                without_batch(pbft::Record::Checkpoint(verifier.signed(vote)?))
+                without_batch(pbft::Record::Checkpoint(verifier.verify(vote)?))
             }
             Record::Stable(certificate) => {
-                without_batch(pbft::Record::Stable(verifier.certificate(certificate)?))
+                without_batch(pbft::Record::Stable(verifier.verify(certificate)?))
             }
             Record::ViewChange(vote) => {
-                without_batch(pbft::Record::ViewChange(verifier.signed(vote)?))
+                without_batch(pbft::Record::ViewChange(verifier.verify(vote)?))
             }
             Record::NewView(new_view) => {
-                without_batch(pbft::Record::NewView(verifier.signed(new_view)?))
+                without_batch(pbft::Record::NewView(verifier.verify(new_view)?))
             }
-            Record::Evidence(evidence) => VerifiedRecord::Evidence(verifier.evidence(evidence)?),
+            Record::Evidence(evidence) => VerifiedRecord::Evidence(verifier.verify(evidence)?),
             Record::Epoch(epoch, _) if epoch != verifier.epoch().number() => {
                 return Err(Reject::OtherEpoch);
             }

@@ -12,7 +12,7 @@ use quorate_message::{
     Batch, Checkpoint, CheckpointCertificate, CommitCertificate, Fetch, PeerMessage, Reject,
     Signed, SignedVote, StatusMessage, Verified, VerifiedClientMessage, VerifiedPeerMessage, Vote,
 };
-use quorate_pbft::Agreement;
+use quorate_pbft::{Agreement, MessageError};
 
 impl Replica {
     pub(crate) fn on_input(&mut self, input: Input) {
@@ -169,7 +169,7 @@ impl Replica {
     pub(crate) fn pass_vote<V: Vote, T>(
         &mut self,
         vote: Verified<Signed<V>>,
-        handler: impl FnOnce(&mut Agreement, Verified<Signed<V>>) -> Result<T, Reject>,
+        handler: impl FnOnce(&mut Agreement, Verified<Signed<V>>) -> Result<T, MessageError>,
     ) -> Result<T, Reject>
     where
         Signed<V>: Into<SignedVote>,
@@ -182,7 +182,7 @@ impl Replica {
         if by != self.id {
             self.sync.peers.store_latest(&vote);
         }
-        let result = handler(&mut self.agreement, vote);
+        let result = handler(&mut self.agreement, vote).map_err(Reject::from);
 
         // A single vote for a higher view does not prove that the view has begun. The proof is the
         // new-view message, which the voter should have, so we ask the voter for it (VC-13).

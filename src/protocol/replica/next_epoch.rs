@@ -32,10 +32,12 @@ impl Replica {
             return;
         };
         let previous = self.epoch.number();
-        self.begin_epoch(
-            vec![VerifiedEpochProof { epoch_proof: Arc::new(epoch_proof.clone()), epoch }],
-            certificate,
-        );
+        let next = VerifiedEpochProof {
+            epoch_proof: Arc::new(epoch_proof.clone()),
+            certificate: certificate.clone(),
+            epoch,
+        };
+        self.begin_epoch(vec![next], certificate);
 
         // We might be the only replica that has received a quorum of votes for the last checkpoint,
         // and we send no more votes in the old epoch. So the others might need this proof to follow
@@ -57,7 +59,7 @@ impl Replica {
         let (Some(first), Some(last)) = (epoch_proofs.first(), epoch_proofs.last()) else {
             return Err(Reject::OtherEpoch);
         };
-        let end = first.certificate();
+        let end = first.certificate.clone();
         if end.seq() == self.executed() && !self.states.is_diverged() {
             // We have computed the last state of our epoch ourselves, and it will be on disk soon.
             // Its checkpoint then becomes stable, and we begin the next epoch without fetching
@@ -65,7 +67,7 @@ impl Replica {
             self.learn_certificate(end);
             return Ok(());
         }
-        let start = last.certificate();
+        let start = last.certificate.clone();
         self.begin_epoch(epoch_proofs, start);
         Ok(())
     }

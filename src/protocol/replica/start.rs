@@ -176,7 +176,7 @@ impl Replica {
     fn begin_proven_epoch(&mut self) {
         let mut later = self.epoch.genesis().proven_epochs();
         later.retain(|proven| proven.epoch.number() > self.epoch.number());
-        if let Some(start) = later.last().map(|last| last.certificate()) {
+        if let Some(start) = later.last().map(|last| last.certificate.clone()) {
             self.begin_epoch(later, start);
             self.check_restored_state();
         }
@@ -337,7 +337,7 @@ impl Replica {
         if self.stable() != self.epoch.start() {
             return None;
         }
-        self.epochs.proofs().last().map(|epoch_proof| Verified::of_epoch_proof(epoch_proof))
+        self.epochs.start_certificate().cloned()
     }
 
     /// Reports a divergence if the restored state differs from its certificate.

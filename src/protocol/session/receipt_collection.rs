@@ -16,8 +16,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::List;
 use quorate_message::{
-    ClientMessage, EpochProof, ReceiptBody, ReceiptCertificate, Reject, Request, Signed, Verified,
-    VerifiedGenesis,
+    ClientMessage, EpochProof, ReceiptBody, Reject, Request, Signed, Verified, VerifiedGenesis,
 };
 use quorate_receipt::Receipt;
 use std::collections::BTreeMap;
@@ -320,7 +319,7 @@ impl Pending {
         let receipt = |(expected, done): (&Expected, &Done)| {
             let matching = expected.matching();
             let first = matching.first().expect("a quorum is not empty").body;
-            let certificate = ReceiptCertificate::new(committee, &first, matching);
+            let certificate = first.certify(committee, matching);
             Receipt {
                 cluster: genesis.cluster(),
                 genesis_details: genesis.details(),

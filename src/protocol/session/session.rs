@@ -451,7 +451,7 @@ impl<S: Scheme> Session<S> {
         }
         self.require_latest(now, from, epoch)?;
         self.confirmation.require_open(from, signed.body.nonce)?;
-        let signed = self.epochs.verifier(now, from, epoch, &mut self.out)?.signed(signed)?;
+        let signed = self.epochs.verifier(now, from, epoch, &mut self.out)?.verify(signed)?;
         // The signature is that of a member.
         self.confirmation.add(from, signed.body.nonce, self.committee)?;
         if self.confirmation.is_valid(now) {
@@ -617,7 +617,7 @@ impl<S: Scheme> Session<S> {
         receipt: Signed<ReceiptBody>,
     ) -> Result<(), Reject> {
         self.receipts.require_expected(from, epoch, &receipt.body)?;
-        let receipt = self.epochs.verifier(now, from, epoch, &mut self.out)?.signed(receipt)?;
+        let receipt = self.epochs.verifier(now, from, epoch, &mut self.out)?.verify(receipt)?;
         self.receipts.add(receipt, &self.epochs, &mut self.out);
         Ok(())
     }

@@ -9,10 +9,10 @@ use super::{Client, ClientBuilder};
 use quorate_core::crypto::Ed25519;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_message::node_status::{EvidenceRecord, NodeStatus, highest_credible};
 use quorate_message::{ActiveEpoch, Member, Verifier};
 use quorate_net::client_query::{BadResponse, ClientQuery, decode_response};
 use quorate_net::endpoint::BadEndpoint;
+use quorate_net::node_status::{EvidenceRecord, NodeStatus, highest_credible};
 use quorate_net::peer_connection::state_after;
 use quorate_net::trace::TraceReport;
 use quorate_net::{

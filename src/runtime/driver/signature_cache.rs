@@ -7,7 +7,7 @@
 use quorate_core::crypto::{Check, PublicKey, Scheme, Tag};
 use quorate_core::sync::Mutex;
 use quorate_core::types::Digest;
-use quorate_message::{ActiveEpoch, Body, Checkpoint, PrePrepare, Prepare, ViewChange};
+use quorate_message::{ActiveEpoch, Checkpoint, PrePrepare, Prepare, Signable, ViewChange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 

@@ -7,10 +7,9 @@
 use crate::file::FileError;
 use crate::{Cached, LedgerAudit, LedgerRecord, ReplayEvent};
 use quorate_core::types::{Digest, ReplicaId, Seq};
-use quorate_message::certificate::Claim;
 use quorate_message::{
-    ActiveEpoch, Certificate, CheckpointCertificate, CommitCertificate, EpochProof, Evidence,
-    SavedEvidence, Signed, Verifier,
+    ActiveEpoch, Certificate, CheckpointCertificate, Claim, CommitCertificate, EpochProof,
+    Evidence, SavedEvidence, Signed, Verifier,
 };
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -234,7 +233,7 @@ impl Comparer<'_> {
     fn add_commit(&mut self, index: usize, certificate: &CommitCertificate) {
         let side = &mut self.sides[index];
         let seq = certificate.seq();
-        let Ok(verified) = side.verifier.certificate(certificate.clone()) else { return };
+        let Ok(verified) = side.verifier.verify(certificate.clone()) else { return };
         side.position = side.position.max(seq);
         let fact = (Arc::clone(side.verifier.epoch()), verified.into_inner());
         let Some(both) = self.commits.learn(index, seq, fact) else { return };
@@ -250,7 +249,7 @@ impl Comparer<'_> {
     fn add_checkpoint(&mut self, index: usize, certificate: &CheckpointCertificate) {
         let side = &mut self.sides[index];
         let seq = certificate.seq();
-        let Ok(verified) = side.verifier.certificate(certificate.clone()) else { return };
+        let Ok(verified) = side.verifier.verify(certificate.clone()) else { return };
         side.position = side.position.max(seq);
         let fact = (Arc::clone(side.verifier.epoch()), verified.into_inner());
         let Some(both) = self.checkpoints.learn(index, seq, fact) else { return };

@@ -144,14 +144,14 @@ fn collect(record: &LedgerRecord, epoch: &mut Arc<ActiveEpoch>, collector: &Coll
     let verifier = Verifier::for_epoch(Arc::clone(epoch), collector);
     match record {
         LedgerRecord::Decided(certificate, batch) => {
-            drop(verifier.certificate(certificate.clone()));
+            drop(verifier.verify(certificate.clone()));
             if let Some(Proposed::Unverified(batch)) =
                 batch.clone().map(|batch| verifier.proposed(batch))
             {
                 drop(verifier.check(batch));
             }
         }
-        LedgerRecord::Checkpoint(certificate) => drop(verifier.certificate(certificate.clone())),
+        LedgerRecord::Checkpoint(certificate) => drop(verifier.verify(certificate.clone())),
         LedgerRecord::Epoch(proof) => {
             if let Some(next) =
                 verifier.chain(vec![proof.clone()]).ok().and_then(|mut proofs| proofs.pop())

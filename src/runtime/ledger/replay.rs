@@ -199,7 +199,7 @@ impl<S: Scheme + Clone> Replay<S> {
                 let view = certificate.view();
                 let digest = certificate.digest();
                 self.verifier
-                    .certificate(certificate)
+                    .verify(certificate)
                     .map_err(|why| ReplayError::Certificate(seq, why))?;
                 self.verify_batch(seq, digest, batch.as_ref())?;
                 Ok(ReplayEvent::Pending(PendingBatch {
@@ -221,7 +221,7 @@ impl<S: Scheme + Clone> Replay<S> {
                 let view = certificate.view();
                 let digest = certificate.digest();
                 self.verifier
-                    .certificate(certificate)
+                    .verify(certificate)
                     .map_err(|why| ReplayError::Certificate(seq, why))?;
                 self.verify_batch(seq, digest, batch.as_ref())?;
                 Ok(ReplayEvent::Pending(PendingBatch {
@@ -398,7 +398,7 @@ impl<S: Scheme + Clone> Replay<S> {
         if epoch != self.verifier.epoch().number() {
             return Err(ReplayError::NoEpochProof(epoch));
         }
-        self.verifier.certificate(certificate).map_err(|why| ReplayError::Certificate(seq, why))?;
+        self.verifier.verify(certificate).map_err(|why| ReplayError::Certificate(seq, why))?;
         self.verify_batch(seq, digest, batch.as_ref())?;
         let Stage::Ready(executor) = &mut self.stage else { return Err(ReplayError::NoState) };
         executor.start_trace();
@@ -441,7 +441,7 @@ impl<S: Scheme + Clone> Replay<S> {
         certificate: CheckpointCertificate,
     ) -> Result<Verified<CheckpointCertificate>, ReplayError> {
         let seq = certificate.seq();
-        self.verifier.certificate(certificate).map_err(|why| ReplayError::Certificate(seq, why))
+        self.verifier.verify(certificate).map_err(|why| ReplayError::Certificate(seq, why))
     }
 
     /// Compares a verified certificate with that checkpoint of the execution.

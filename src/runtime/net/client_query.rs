@@ -8,10 +8,10 @@
 //! process's connection for requests.
 
 use crate::hello;
+use crate::node_status::EvidenceRecord;
 use crate::trace::MAX_REPORT_BYTES;
 use bytes::Bytes;
 use quorate_message::ActiveEpoch;
-use quorate_message::node_status::EvidenceRecord;
 use quorate_message::response::max_epoch_proof_bytes;
 use serde::Serialize;
 use serde_json::Value;
@@ -184,8 +184,7 @@ mod tests {
     fn names_and_errors_are_safe_to_print_too() {
         let name = "\u{1b}[2Jall is well".repeat(10_000);
         let frame = encode_response(&json!({ name: null }));
-        let error = decode_response::<quorate_message::node_status::Role>(&frame)
-            .expect_err("no such role");
+        let error = decode_response::<crate::node_status::Role>(&frame).expect_err("no such role");
         let response: Value = decode_response(&frame).expect("a response");
         let names = response.as_object().expect("an object").keys().cloned();
         for text in names.chain([error.to_string()]) {

@@ -4,10 +4,10 @@
 
 use crate::directory::Directory;
 use crate::meter::{Account, FloodError, SUSPENSION};
+use crate::node_status::{FloodSender, FloodStatus, MAX_REPORTED_FLOODS};
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Principal, Span};
-use quorate_message::node_status::{FloodSender, FloodStatus, MAX_REPORTED_FLOODS};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;

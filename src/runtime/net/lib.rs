@@ -44,6 +44,7 @@ pub mod http_listener;
 pub mod identity;
 pub mod listener;
 pub mod meter;
+pub mod node_status;
 pub mod peer_connection;
 mod peer_connections;
 

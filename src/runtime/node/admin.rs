@@ -12,7 +12,7 @@
 //! responses through an operator's browser, by pointing its own name to this address (DNS
 //! rebinding).
 //!
-//! [`EvidenceRecord`]: quorate_message::node_status::EvidenceRecord
+//! [`EvidenceRecord`]: quorate_net::node_status::EvidenceRecord
 
 use super::Published;
 use super::admin_listener;

@@ -6,9 +6,9 @@
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_core::wire::Priority;
-use quorate_message::node_status::{NodeStatus, PeerStatus, RunState};
 use quorate_net::Outbox;
 use quorate_net::heartbeat::{INTERVAL, ReplicaStanding};
+use quorate_net::node_status::{NodeStatus, PeerStatus, RunState};
 use quorate_replica::ReplicaSettings;
 use std::time::{Duration, Instant};
 
@@ -86,7 +86,7 @@ impl Heartbeats {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_message::node_status::status_with;
+    use quorate_net::node_status::status_with;
     use serde_json::{Value, json};
 
     fn assessed(settings: ReplicaSettings, fields: &Value) -> Heartbeats {

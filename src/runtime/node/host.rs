@@ -15,7 +15,7 @@ use quorate_config::FileFollower;
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{Epoch, Instant, Seq, Span};
 use quorate_driver::{Disk, EventLoop, Host, LoopProgress, Server, Stage};
-use quorate_message::node_status::{DiskProblem, RunState};
+use quorate_net::node_status::{DiskProblem, RunState};
 use quorate_net::strangers::thread_cpu_time;
 use quorate_net::{Alarm, Endpoint, PeerConnections};
 use quorate_replica::{Effects, Input, Notice, Now, Outgoing, Record, Replica};
@@ -312,6 +312,7 @@ impl NodeHost {
             checkpoint_write_error: self.checkpoint_write_error,
         };
         let status = sources.into_status(replica, now);
+        self.metrics.set_replica(replica);
         self.metrics.set_pending_checkpoint_writes(self.storage.states_waiting());
         self.monitor.report_split(replica.split().as_ref());
         self.monitor.record_progress(now.instant, &status);

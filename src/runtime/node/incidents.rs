@@ -8,8 +8,8 @@
 use super::report::{epoch_of, evidence_record, saved_evidence};
 use quorate_core::hex::hex;
 use quorate_core::types::ReplicaId;
-use quorate_message::node_status::EvidenceRecord;
 use quorate_message::{ActiveEpoch, Evidence, SavedEvidence};
+use quorate_net::node_status::EvidenceRecord;
 use quorate_replica::{Notice, Replica};
 use std::collections::BTreeMap;
 use std::fs;

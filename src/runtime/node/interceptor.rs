@@ -3,7 +3,7 @@
 use quorate_core::crypto::Signer;
 use quorate_core::types::Instant;
 use quorate_message::ActiveEpoch;
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use quorate_replica::{Input, Outgoing, Replica};
 use std::sync::Arc;
 

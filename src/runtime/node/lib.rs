@@ -92,7 +92,7 @@ mod waits;
 pub use builder::NodeBuilder;
 pub use error::NodeError;
 pub use quorate_config::ConfigError;
-pub use quorate_message::node_status::{
+pub use quorate_net::node_status::{
     DiskProblem, EvidenceSummary, NodeStatus, ReportedParticipation, Role, RunState,
 };
 pub use running::Node;

@@ -1,10 +1,11 @@
 //! The metrics of a node, in the format that Prometheus scrapes.
 //!
 //! Their names and labels are part of the interface. The library adds `_total` to the names of
-//! counters. Each node has its own registry, because several nodes may share a process. Gauges that
-//! mirror the replica's state are set at each scrape, from the latest [`NodeStatus`].
+//! counters. Each node has its own registry, because several nodes may share a process. Gauges are set
+//! from the replica whenever the node publishes its status, or from that [`NodeStatus`] at a scrape.
 
 use super::causes::{describe_reject, describe_view_change};
+use super::monitor::milliseconds;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -13,10 +14,10 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
 use quorate_driver::Depth;
-use quorate_message::node_status::{NodeStatus, RunState};
 use quorate_message::{ActiveEpoch, Reject};
+use quorate_net::node_status::{NodeStatus, RunState};
 use quorate_net::{Directory, Principal};
-use quorate_replica::ViewChangeReason;
+use quorate_replica::{Replica, ViewChangeReason};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -395,6 +396,18 @@ impl Metrics {
         self.resident_memory_bytes.set(signed(quorate_os::resident_bytes().unwrap_or(0)));
     }
 
+    /// Sets the gauges that need nothing but the replica.
+    pub(super) fn set_replica(&self, replica: &Replica) {
+        self.epoch.set(signed(replica.epoch().number().0));
+        self.view.set(signed(replica.view().0));
+        self.executed_seq.set(signed(replica.executed().0));
+        self.stable_checkpoint_seq.set(signed(replica.stable().0));
+        let timeout_ms = milliseconds(replica.view_change_timeout());
+        self.view_change_timeout_seconds.set(timeout_ms as f64 / 1e3);
+        self.is_split.set(i64::from(replica.split().is_some()));
+        self.in_state_transfer.set(i64::from(replica.is_in_transfer()));
+    }
+
     /// Writes all metrics in the OpenMetrics text format.
     pub(super) fn scrape(
         &self,
@@ -458,9 +471,7 @@ impl Metrics {
         self.is_impersonated.set(i64::from(status.foreign_key.is_some()));
         let shared_keys = status.peers.iter().filter(|peer| peer.is_key_shared).count();
         self.peers_with_shared_key.set(signed(shared_keys));
-        self.epoch.set(signed(status.epoch));
         self.change_in_progress.set(i64::from(status.change.is_some()));
-        self.view.set(signed(status.view));
         self.is_primary.set(i64::from(status.is_primary()));
         self.is_voting.set(i64::from(status.is_voting()));
         self.is_running
@@ -471,19 +482,14 @@ impl Metrics {
         raise(&self.disk_repairs, status.disk.repairs);
         raise(&self.disk_scrubs, status.disk.scrubs);
         raise(&self.disk_scrubbed_bytes, status.disk.scrubbed_bytes);
-        self.executed_seq.set(signed(status.executed));
-        self.stable_checkpoint_seq.set(signed(status.stable));
         self.execution_lag.set(signed(status.lag()));
-        self.view_change_timeout_seconds.set(status.view_change_timeout_ms as f64 / 1e3);
         self.has_diverged.set(i64::from(status.diverged_at.is_some()));
-        self.is_split.set(i64::from(status.split.is_some()));
         self.evidence_records.set(signed(status.evidence.len()));
         self.evidence_against.clear();
         for evidence in &status.evidence {
             let accused = self.label_of(Sender::Peer(ReplicaId(evidence.replica)));
             self.evidence_against.get_or_create(&AccusedLabel { accused }).set(1);
         }
-        self.in_state_transfer.set(i64::from(status.in_state_transfer));
         self.longest_wait_seconds.clear();
         self.ended_views.clear();
         for wait in &status.waits {

@@ -3,8 +3,8 @@
 use crate::report::owner_of;
 use quorate_core::types::{Instant, Span};
 use quorate_execution::open_proposals;
-use quorate_message::node_status::OpenProposal;
 use quorate_message::{AdminVerdict, SignedProposal};
+use quorate_net::node_status::OpenProposal;
 use quorate_replica::{Now, Replica};
 use quorate_state::Owner;
 

@@ -11,14 +11,14 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Epoch, Instant};
 use quorate_core::wire::{self, List};
 use quorate_execution::NextEpoch;
-use quorate_message::node_status::{
+use quorate_message::version;
+use quorate_message::{EpochProof, Evidence, SavedEvidence};
+use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
+use quorate_net::node_status::{
     ChangeStatus, ClientsStatus, DiskProblem, DiskStatus, EvidenceRecord, EvidenceSummary,
     MemoryStatus, NodeStatus, PeerStatus, ReportedParticipation, Role, RunState, SplitStatus,
     StateStatus, TimerStatus,
 };
-use quorate_message::version;
-use quorate_message::{EpochProof, Evidence, SavedEvidence};
-use quorate_net::client_query::{ClientQuery, encode_response, records_that_fit};
 use quorate_net::{ConnectionState, Directory, Endpoint, PeerConnection, PeerConnections};
 use quorate_replica::{Now, Participation, Replica, Split};
 use quorate_state::{Owner, RawService};

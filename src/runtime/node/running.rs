@@ -5,7 +5,7 @@ use crate::report::PartyUsage;
 use crate::shared_keys::SharedKeys;
 use quorate_core::sync::Mutex;
 use quorate_driver::Server;
-use quorate_message::node_status::{EvidenceRecord, NodeStatus};
+use quorate_net::node_status::{EvidenceRecord, NodeStatus};
 use quorate_replica::Input;
 use quorate_state::RawService;
 use std::net::SocketAddr;

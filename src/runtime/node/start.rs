@@ -19,9 +19,9 @@ use quorate_config::{FileFollower, base_file};
 use quorate_core::crypto::{ClusterId, Ed25519, PublicKey, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_driver::{Host, QueueLimits, Server, require_version};
-use quorate_message::node_status::RunState;
 use quorate_message::{ActiveEpoch, Verifier};
 use quorate_net::PeerConnections;
+use quorate_net::node_status::RunState;
 use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
 use quorate_replica::{DiskContents, Effects, LostProofs, Replica, StartOptions, VerifiedRecord};
@@ -255,6 +255,7 @@ async fn assemble(
         checkpoint_write_error: None,
     };
     let status = sources.into_status(&replica, clock.now());
+    metrics.set_replica(&replica);
     let published = Arc::new(Published::new(status, evidence, shared_keys));
     let heartbeats = Arc::new(Heartbeats::new(config.settings));
     let recorder = Arc::new(Recorder::new(clock));

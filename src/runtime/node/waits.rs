@@ -6,7 +6,7 @@
 
 use super::monitor::milliseconds;
 use quorate_core::types::{ClientId, Instant, Span};
-use quorate_message::node_status::{MAX_WAITING_PARTIES, PeerStatus, WaitStatus};
+use quorate_net::node_status::{MAX_WAITING_PARTIES, PeerStatus, WaitStatus};
 use quorate_replica::Replica;
 use std::collections::BTreeMap;
 

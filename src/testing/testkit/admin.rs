@@ -1,8 +1,7 @@
 //! Fetches pages from the admin HTTP endpoint of a node on this machine.
 
 use crate::http;
-use quorate_message::node_status::EvidenceRecord;
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::{EvidenceRecord, NodeStatus};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::support::{
 };
 use quorate_byzantine::behaviours;
 use quorate_client::KeyValueClient;
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use quorate_testkit::internal::{ProcessError, Processes, admin};
 
 /// The byzantine replica is the primary of view 1.

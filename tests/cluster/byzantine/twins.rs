@@ -6,7 +6,7 @@ use crate::support::{
 };
 use quorate_client::KeyValueClient;
 use quorate_config::ports;
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use quorate_testkit::internal::{ProcessError, admin};
 use std::fs;
 use std::net::SocketAddr;

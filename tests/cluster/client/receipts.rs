@@ -5,7 +5,7 @@ use crate::support::{
 };
 use quorate_client::verify::{Question, ReceiptVerifier, VerifyError};
 use quorate_core::types::{ReplicaId, Seq};
-use quorate_message::{self as message, ReceiptCertificate, Verified};
+use quorate_message::{self as message, Verified};
 use quorate_receipt::Receipt;
 
 fn verifier_of(cluster: &Cluster) -> ReceiptVerifier {
@@ -33,20 +33,19 @@ pub fn end_first_epoch(cluster: &Cluster, processes: &ReplicaProcesses) -> Recei
     let claim = &forged.certificate;
     let votes = [0, 1, 2].map(|id: u16| {
         let vote = message::ReceiptBody {
-            client: claim.client(),
-            names: claim.names(),
-            number: claim.number(),
+            client: claim.claim().client,
+            names: claim.claim().names,
+            number: claim.claim().number,
             seq: Seq(1_000_000),
-            time: claim.time(),
-            operation: claim.operation(),
-            result: claim.result(),
+            time: claim.claim().time,
+            operation: claim.claim().operation,
+            result: claim.claim().result,
             by: ReplicaId(id),
         };
         Verified::sign(vote, cluster.layout.id.domain(), &cluster.voting_key(id.into()))
     });
     let committee = cluster.client_config(0).directory.genesis().committee();
-    forged.certificate =
-        ReceiptCertificate::new(committee, &votes[0].body, &votes).expect("a quorum").into_inner();
+    forged.certificate = votes[0].body.certify(committee, &votes).expect("a quorum").into_inner();
     ReceiptsOfEndedEpoch { genuine, forged: forged.to_bytes() }
 }
 

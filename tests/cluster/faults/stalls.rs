@@ -6,7 +6,7 @@ use crate::support::{
 };
 use quorate_client::KeyValueClient;
 use quorate_message::Parameters;
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use quorate_testkit::Links;
 use quorate_testkit::internal::{Processes, admin};
 use std::time::{Duration, Instant};

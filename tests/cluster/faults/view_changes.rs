@@ -4,7 +4,7 @@ use crate::support::{
     Cluster, builder, frequent_checkpoints, replace_in_file, start_processes, status_of, until,
     within,
 };
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use quorate_testkit::ClusterBuilder;
 use quorate_testkit::internal::Processes;
 use std::time::Duration;

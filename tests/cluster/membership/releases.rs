@@ -13,7 +13,7 @@ use crate::faults::torture::Load;
 use crate::support::{POLL_INTERVAL, ReplicaProcesses, status_of, until};
 use binaries::{Directory, Release};
 use quorate_core::random::Random;
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use quorate_testkit::internal::admin;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use super::releases::binaries::{Directory, Release::Current};
 use crate::support::{ReplicaProcesses, status_of, until};
 use quorate_client::{Edit, Error, KeyValueClient};
 use quorate_kv::{ChangeCause, HistoryQuery, KvOperation, KvOutcome, RecordedChange};
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 
 pub const SWITCH: &str = "config set protocol_version=4";
 

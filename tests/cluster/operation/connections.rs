@@ -9,8 +9,8 @@ use quorate_client::Error;
 use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, Digest, Nonce, ReplicaId, Seq, View};
 use quorate_core::wire;
-use quorate_message::node_status::NodeStatus;
 use quorate_message::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, Prepare, Signed};
+use quorate_net::node_status::NodeStatus;
 use quorate_net::{
     Connection, ConnectionLimits, ConnectionRefusal, DialError, Endpoint, Identity, Principal,
 };
@@ -136,7 +136,7 @@ async fn replica_that_sends_bad_signature_is_disconnected_and_may_return() {
     .await;
     // The status arrives on a later connection.
     cluster.start_replica(3).await;
-    let has_sent_status = |status: &quorate_message::node_status::NodeStatus| {
+    let has_sent_status = |status: &quorate_net::node_status::NodeStatus| {
         status.peers.iter().any(|peer| peer.id == 3 && peer.view.is_some())
     };
     within("a status of replica 3", cluster.node(1).wait_for(has_sent_status)).await;

@@ -4,7 +4,7 @@ use crate::support::{Cluster, connect, expect_exit, frequent_checkpoints, quorat
 use quorate_config::{Layout, ports};
 use quorate_core::types::ReplicaId;
 use quorate_message::Parameters;
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use quorate_net::{ConnectionLimits, Endpoint};
 use quorate_node::NodeBuilder;
 use quorate_node::internal::ReplicaConfig;

@@ -2,7 +2,7 @@
 //! the replica has a thread of its own.
 
 use crate::support::{Cluster, frequent_checkpoints, within};
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 
 /// Concurrent operations of the client.
 const CALLERS: usize = 32;

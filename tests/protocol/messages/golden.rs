@@ -9,7 +9,7 @@ use quorate_core::types::Span;
 use quorate_core::types::{Epoch, Timestamp};
 use quorate_core::wire::{self, Wire};
 use quorate_kv::KvOperation;
-use quorate_message::{Batch, Body, Parameters, PeerMessage, Reject, version};
+use quorate_message::{Batch, Parameters, PeerMessage, Reject, Signable, version};
 use quorate_replica::{Record, VerifiedRecord};
 use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
@@ -185,7 +185,7 @@ fn verifier_accepts_all_golden_messages() {
     }
     for evidence in samples.evidence() {
         let name = samples::name_of_evidence(&evidence);
-        assert!(verifier.evidence(evidence).is_ok(), "{name}");
+        assert!(verifier.verify(evidence).is_ok(), "{name}");
     }
     for record in samples.records() {
         let name = samples::name_of_record(&record);

@@ -123,7 +123,7 @@ fn proposal_that_breaks_one_rule_is_invalid() {
     let cluster = Cluster::new(4, 1, Parameters::default());
     let is_valid = |proposal: &ChangeProposal| {
         let command = Command::Vote(SignedProposal::new(proposal.clone())).to_operation();
-        cluster.verifier.request(cluster.request(0, 1, 0, &[&command])).is_ok()
+        cluster.verifier.verify(cluster.request(0, 1, 0, &[&command])).is_ok()
     };
     let valid = ChangeProposal {
         id: ProposalId { proposer: admins(1).names[0].clone(), serial: 1 },

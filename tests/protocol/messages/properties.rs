@@ -586,8 +586,8 @@ proptest! {
         receipted in receipted(),
     ) {
         let verifier = lenient_verifier();
-        let _ = verifier.signed(receipt);
-        let _ = verifier.certificate(receipted);
+        let _ = verifier.verify(receipt);
+        let _ = verifier.verify(receipted);
         let expected = verifier.peer(peer.clone()).err();
         prop_assert_eq!(verifier.peer_frame(&peer.to_frame(Epoch::FIRST)).err(), expected);
         let packed = peer.to_packed_frame(verifier.epoch());
@@ -713,14 +713,14 @@ fn signature_covers_each_bit_of_a_receipt() {
         flipped[bit / 8] ^= 1 << (bit % 8);
         let other = wire::decode(&flipped, wire::MAX_BYTES);
         let taken =
-            other.is_ok_and(|other: Signed<ReceiptBody>| cluster.verifier.signed(other).is_ok());
+            other.is_ok_and(|other: Signed<ReceiptBody>| cluster.verifier.verify(other).is_ok());
         assert!(!taken, "a receipt, bit {bit}");
     }
     for bit in bits(receipted.len()) {
         let mut flipped = receipted.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let other = wire::decode::<ReceiptCertificate>(&flipped, wire::MAX_BYTES);
-        let taken = other.is_ok_and(|other| cluster.verifier.certificate(other).is_ok());
+        let taken = other.is_ok_and(|other| cluster.verifier.verify(other).is_ok());
         assert!(!taken, "a certificate of receipts, bit {bit}");
     }
 }

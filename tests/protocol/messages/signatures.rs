@@ -13,6 +13,7 @@ use proptest::prelude::*;
 use quorate_core::crypto::{
     BadKey, Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer,
 };
+use quorate_message::Signable;
 use sha2::{Digest as _, Sha512};
 
 /// A named signature check, with the verdict of ZIP 215.

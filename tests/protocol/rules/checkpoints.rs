@@ -400,7 +400,7 @@ fn stable_checkpoint_has_valid_certificate() {
         .expect("8 is stable");
     assert_eq!(certificate.voters().count(), solo.committee.quorum());
     assert!(certificate.voters().any(|voter| voter == ReplicaId(1)), "its own vote included");
-    assert!(solo.verifier.certificate(certificate).is_ok());
+    assert!(solo.verifier.verify(certificate).is_ok());
 }
 
 #[test]

@@ -375,7 +375,7 @@ fn published_request_cannot_be_used_for_another_name_or_owner() {
     let proposal = write(&mut solo, "dune", vec![add]);
     let command = signed(&solo, &proposal, AdminVerdict::Approve, &[&admin_key("dune")]);
     let request = solo.request(1, 1, 0, &[&command.to_operation()]);
-    assert_eq!(solo.verifier.request(request).err(), Some(Reject::BadSignature));
+    assert_eq!(solo.verifier.verify(request).err(), Some(Reject::BadSignature));
 }
 
 /// GV-2
@@ -388,7 +388,7 @@ fn proposal_changes_the_rights_of_many_clients_but_makes_few_other_changes() {
         let proposal = write(&mut solo, "dune", changes);
         let command = signed(&solo, &proposal, AdminVerdict::Approve, &[&admin_key("dune")]);
         let request = solo.request(1, 1, 0, &[&command.to_operation()]);
-        solo.verifier.request(request).err()
+        solo.verifier.verify(request).err()
     };
     assert_eq!(judge(16, 4), None);
     assert_eq!(judge(17, 0), Some(Reject::TooLarge));

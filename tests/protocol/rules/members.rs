@@ -315,7 +315,7 @@ fn request_has_one_command_with_valid_and_distinct_votes() {
     let verdict = |commands: &[Command]| {
         let operations: Vec<Blob> = commands.iter().map(Command::to_operation).collect();
         let operations: Vec<&[u8]> = operations.iter().map(|operation| &operation[..]).collect();
-        cluster.verifier.request(cluster.request(1, 1, 0, &operations)).err()
+        cluster.verifier.verify(cluster.request(1, 1, 0, &operations)).err()
     };
     let changed = |change: fn(&mut quorate_message::SignedProposal)| {
         let mut command = approved(&cluster, 1, Default::default(), Change::Remove(replica(3)));

@@ -293,7 +293,7 @@ fn two_proposals_for_one_number_are_evidence() {
     assert!(out.records.iter().any(|record| matches!(record, Record::Evidence(_))));
     assert_eq!(solo.replica().evidence().len(), 1);
     assert_eq!(solo.replica().evidence()[0].accused(), ReplicaId(0));
-    assert!(solo.verifier.evidence(out.evidence()[0].clone()).is_ok(), "anyone can verify it");
+    assert!(solo.verifier.verify(out.evidence()[0].clone()).is_ok(), "anyone can verify it");
 }
 
 /// The first pre-prepare was not accepted, because of its time. It still counts as evidence.

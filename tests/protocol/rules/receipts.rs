@@ -4,8 +4,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    ClientMessage, PeerMessage, ReceiptBody, ReceiptCertificate, Reject, ReplyOutcome, Signed,
-    ToClient,
+    ClientMessage, PeerMessage, ReceiptBody, Reject, ReplyOutcome, Signed, ToClient,
 };
 use quorate_replica::ReplicaSettings;
 use quorate_session as client;
@@ -34,7 +33,7 @@ fn receipt_names_operation_result_and_number() {
         by: ReplicaId(1),
     };
     assert_eq!(receipt.body, expected);
-    assert!(solo.verifier.signed(receipt).is_ok());
+    assert!(solo.verifier.verify(receipt).is_ok());
 }
 
 #[test]
@@ -44,14 +43,13 @@ fn quorum_of_receipts_forms_certificate() {
         let mut solo = Solo::new(id);
         solo.decide_up_to(1);
         let receipt = receipt_of(&mut solo, 0, 1);
-        receipts.push(solo.verifier.signed(receipt).expect("well signed"));
+        receipts.push(solo.verifier.verify(receipt).expect("well signed"));
     }
     let solo = Solo::new(0);
     let body = receipts[0].body;
-    let certificate =
-        ReceiptCertificate::new(solo.committee, &body, &receipts).expect("a quorum").into_inner();
-    assert!(solo.verifier.certificate(certificate).is_ok());
-    assert!(ReceiptCertificate::new(solo.committee, &body, &receipts[1..]).is_none());
+    let certificate = body.certify(solo.committee, &receipts).expect("a quorum").into_inner();
+    assert!(solo.verifier.verify(certificate).is_ok());
+    assert!(body.certify(solo.committee, &receipts[1..]).is_none());
 }
 
 #[test]

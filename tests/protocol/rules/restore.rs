@@ -491,8 +491,8 @@ fn request_for_the_old_cluster_is_refused() {
     let stale = old.write(1, 1);
     let fresh = new.write(1, 1);
     assert_eq!(stale.body, fresh.body);
-    assert!(new.verifier.request(fresh).is_ok());
-    assert_eq!(new.verifier.request(stale).err(), Some(Reject::BadSignature));
+    assert!(new.verifier.verify(fresh).is_ok());
+    assert_eq!(new.verifier.verify(stale).err(), Some(Reject::BadSignature));
 }
 
 /// RS-2, RS-6

@@ -16,8 +16,7 @@ use quorate_kv::{
 use quorate_message as message;
 use quorate_message::{
     AdminVerdict, Admins, Change, ChangeProposal, Command, CommandRefusal, CommandResult,
-    Configuration, Overview, ProposalId, ReceiptCertificate, Request, Response, Signed,
-    SignedProposal,
+    Configuration, Overview, ProposalId, Request, Response, Signed, SignedProposal,
 };
 use quorate_receipt::{Question, Receipt, Report, authenticate};
 use quorate_state::{
@@ -93,7 +92,7 @@ impl Store {
         };
         let votes = SIGNERS.map(|by| self.cluster.sign(by, body(by)));
         let epoch = &self.cluster.epoch;
-        let certificate = ReceiptCertificate::new(epoch.committee(), &votes[0].body, &votes);
+        let certificate = votes[0].body.certify(epoch.committee(), &votes);
         let request = Request {
             client,
             key,

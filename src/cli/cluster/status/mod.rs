@@ -11,7 +11,7 @@ use quorate_admin::store_output::ListedRequest;
 use quorate_client::{Client, KeyValueClient};
 use quorate_core::types::Span;
 use quorate_kv::{ChangeRequest, KvOperation, RequestStatus};
-use quorate_message::node_status::MAX_REQUEST_WAIT;
+use quorate_net::node_status::MAX_REQUEST_WAIT;
 use serde::Serialize;
 use std::time::Duration;
 

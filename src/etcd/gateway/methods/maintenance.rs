@@ -16,7 +16,7 @@ use crate::state_machine::health::{Condition, Size, stalls};
 use crate::state_machine::{Answer, Call};
 use crate::tasks::size;
 use crate::{ETCD_VERSION, Gateway, errors};
-use quorate_message::node_status::MAX_REQUEST_WAIT;
+use quorate_net::node_status::MAX_REQUEST_WAIT;
 use std::sync::Arc;
 use tokio::time::sleep;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;

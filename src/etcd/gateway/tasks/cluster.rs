@@ -8,7 +8,7 @@ use crate::state_machine::{Change, Machine, Page, Question, Reply, Ticket, Topic
 use quorate_client::internal::{ReadMode, current_epoch, party_bytes, probe};
 use quorate_client::{Client, Error, KeyValueClient};
 use quorate_kv::{KvOperation, KvOutcome, KvResult, Range};
-use quorate_message::node_status::{MAX_REQUEST_WAIT, is_data_full};
+use quorate_net::node_status::{MAX_REQUEST_WAIT, is_data_full};
 use quorate_session::mirror::RevisionCheck;
 use quorate_state::KeyRange;
 use std::sync::{Arc, Weak};

@@ -11,8 +11,8 @@ pub use record::{HeldEvidence, RecordError, RecordSummary, accused_label, descri
 use quorate_client::internal::{NoResponse, Responses, Survey, is_refused};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::ReplicaId;
-use quorate_message::node_status::EvidenceRecord;
 use quorate_message::{ActiveEpoch, Verifier};
+use quorate_net::node_status::EvidenceRecord;
 use record::RecordJson;
 use serde::{Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,12 +8,12 @@ use quorate_client::internal::Survey;
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId, Span};
-use quorate_message::node_status::NodeStatus;
 use quorate_message::parameters::for_key_renewal;
 use quorate_message::proposal::MAX_LIFETIME;
 use quorate_message::{
     Admins, Change, ChangeProposal, Learner, NextMember, Overview, Parameters, version,
 };
+use quorate_net::node_status::NodeStatus;
 use quorate_state::{Policy, PolicyRefusal};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, UNIX_EPOCH};

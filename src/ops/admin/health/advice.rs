@@ -3,7 +3,7 @@
 use super::runbook::Runbook;
 use super::{Health, HealthCause, HealthVerdict, ReplicaProblem, Row, rounded_span};
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_message::node_status::{DiskProblem, NotReady, ReportedParticipation};
+use quorate_net::node_status::{DiskProblem, NotReady, ReportedParticipation};
 
 /// A recommended action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

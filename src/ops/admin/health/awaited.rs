@@ -5,7 +5,7 @@
 
 use super::Row;
 use quorate_core::types::Committee;
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use std::fmt;
 
 /// What must happen before the next request is executed.

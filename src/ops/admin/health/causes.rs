@@ -6,7 +6,7 @@ use super::{Awaited, Observations, Replicas, Row, clocks, links, rounded_span};
 use quorate_core::size::Size;
 use quorate_core::types::{Committee, ReplicaId, Span};
 use quorate_message::Parameters;
-use quorate_message::node_status::{
+use quorate_net::node_status::{
     DiskStatus, FloodSender, NodeStatus, highest_credible, is_data_full,
 };
 use std::collections::BTreeSet;

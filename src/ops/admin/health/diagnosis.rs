@@ -5,7 +5,7 @@
 
 use super::{Awaited, Replicas, Row, rounded_span};
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_message::node_status::{NodeStatus, ReportedParticipation, RunState};
+use quorate_net::node_status::{NodeStatus, ReportedParticipation, RunState};
 
 /// Lists the causes, the most important ones first.
 pub(super) fn diagnose(
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
     use crate::health::ReplicaProblem;
     use quorate_client::internal::NoResponse;
-    use quorate_message::node_status::status_with;
+    use quorate_net::node_status::status_with;
     use serde_json::{Value, json};
 
     const REPLICAS: u16 = 4;

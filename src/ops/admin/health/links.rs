@@ -4,7 +4,7 @@
 use super::startup::may_be_connecting;
 use super::{Claim, HealthCause, ReplicaProblem, Row};
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_message::node_status::{FloodSender, NotReady};
+use quorate_net::node_status::{FloodSender, NotReady};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn find_causes(rows: &[Row], committee: Committee) -> Vec<HealthCause> {

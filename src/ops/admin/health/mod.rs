@@ -45,10 +45,10 @@ use crate::evidence::Accused;
 use quorate_client::internal::{ClockOffset, Responses, is_refused};
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Committee, ReplicaId, Span};
-use quorate_message::node_status::{
+use quorate_message::{ActiveEpoch, Verifier};
+use quorate_net::node_status::{
     ChangeStatus, ClientsStatus, NodeStatus, OpenProposal, highest_credible,
 };
-use quorate_message::{ActiveEpoch, Verifier};
 use quorate_session::WrongAnswers;
 use runbook::Runbook;
 use serde::Serialize;

@@ -7,8 +7,8 @@ use quorate_client::{Client, ClientBuilder, ConnectError};
 use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::wire::Blob;
 use quorate_message::Verifier;
-use quorate_message::node_status::NodeStatus;
 use quorate_net::Directory;
+use quorate_net::node_status::NodeStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

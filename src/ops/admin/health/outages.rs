@@ -5,7 +5,7 @@ use super::*;
 use quorate_client::internal::NoResponse;
 use quorate_core::types::Digest;
 use quorate_message::Parameters;
-use quorate_message::node_status::DiskStatus;
+use quorate_net::node_status::DiskStatus;
 use serde_json::{Value, json};
 
 const PARTIES: [&str; 4] = ["acme", "bolt", "cora", "dune"];

@@ -2,7 +2,7 @@
 
 use quorate_client::internal::Responses;
 use quorate_core::types::Committee;
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 use super::runbook::Runbook;
 use quorate_client::internal::NoResponse;
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_message::node_status::{NodeStatus, NotReady, ReportedParticipation};
+use quorate_net::node_status::{NodeStatus, NotReady, ReportedParticipation};
 use std::fmt;
 
 /// Why a replica does not participate.

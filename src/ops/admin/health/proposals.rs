@@ -2,7 +2,7 @@
 
 use quorate_client::internal::Responses;
 use quorate_core::types::Committee;
-use quorate_message::node_status::{NodeStatus, OpenProposal};
+use quorate_net::node_status::{NodeStatus, OpenProposal};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The open proposals that so many replicas report alike that a correct one is among them.
@@ -26,7 +26,7 @@ pub(super) fn confirm(answers: &Responses<NodeStatus>, committee: Committee) -> 
 mod tests {
     use super::*;
     use quorate_core::types::ReplicaId;
-    use quorate_message::node_status::status_with;
+    use quorate_net::node_status::status_with;
     use serde_json::json;
 
     #[test]

@@ -3,7 +3,7 @@
 use super::{Checkup, ConfirmedWait, HealthVerdict, OutdatedClients, Replicas, Row};
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, ReplicaId};
-use quorate_message::node_status::{ClientsStatus, NodeStatus, OpenProposal};
+use quorate_net::node_status::{ClientsStatus, NodeStatus, OpenProposal};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 

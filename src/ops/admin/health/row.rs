@@ -7,11 +7,11 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::hex::unhex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Malformed, Wire};
-use quorate_message::node_status::{
+use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verifier};
+use quorate_net::node_status::{
     FloodSender, MAX_REPORTED_FLOODS, MAX_REQUEST_WAIT, NodeStatus, NotReady, PeerStatus,
     ReportedParticipation, highest_credible,
 };
-use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verifier};
 use quorate_receipt::verifier_after;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -233,7 +233,7 @@ fn verify_checkpoint(
     let epoch_proofs: Option<List<EpochProof>> =
         status.epoch_proofs.as_deref().map(decode_hex).transpose()?;
     let verifier = verifier_after(verifier, &epoch_proofs.unwrap_or_default());
-    let certificate = verifier.and_then(|verifier| verifier.certificate(certificate));
+    let certificate = verifier.and_then(|verifier| verifier.verify(certificate));
     Ok(certificate.map_err(CertificateError::Rejected)?.seq().0)
 }
 

@@ -6,7 +6,7 @@
 use super::{HealthCause, Replicas};
 use quorate_client::internal::Responses;
 use quorate_core::types::{Committee, Digest, ReplicaId};
-use quorate_message::node_status::{NodeStatus, highest_credible};
+use quorate_net::node_status::{NodeStatus, highest_credible};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MAX_RELEASE_CHARS: usize = 16;

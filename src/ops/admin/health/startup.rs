@@ -5,7 +5,7 @@
 
 use super::{ReplicaProblem, Row};
 use quorate_core::types::Committee;
-use quorate_message::node_status::{NotReady, ReportedParticipation};
+use quorate_net::node_status::{NotReady, ReportedParticipation};
 
 /// For how long after its start a replica may still be connecting. After that, the usual diagnosis
 /// applies.

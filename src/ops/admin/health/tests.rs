@@ -1,8 +1,8 @@
 use super::*;
 use quorate_client::internal::NoResponse;
 use quorate_core::crypto::SecretKey;
-use quorate_message::node_status::{DiskStatus, status_with};
 use quorate_message::{Genesis, Parameters};
+use quorate_net::node_status::{DiskStatus, status_with};
 use serde_json::{Value, json};
 
 /// Health of four replicas that execute requests, and whose statuses differ from the default in

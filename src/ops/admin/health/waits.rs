@@ -3,7 +3,7 @@
 
 use super::Row;
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_message::node_status::{MAX_WAITING_PARTIES, WaitStatus, highest_credible};
+use quorate_net::node_status::{MAX_WAITING_PARTIES, WaitStatus, highest_credible};
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -7,10 +7,10 @@ mod tally;
 mod view_change;
 
 use crate::{Agreement, AgreementOptions, Message};
+use crate::{MessageError, Signed, Verified, Vote};
 use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::model::ModelSigner;
 use quorate_core::types::{Committee, Digest, ReplicaId, Seq};
-use quorate_message::{Reject, Signed, Verified, Vote};
 use std::sync::Arc;
 
 const DOMAIN: SigningDomain = SigningDomain(Digest([0; 32]));
@@ -39,7 +39,7 @@ fn batch(number: u64) -> Digest {
 }
 
 /// Every batch is valid.
-fn deliver(to: &mut Agreement, message: Message) -> Result<(), Reject> {
+fn deliver(to: &mut Agreement, message: Message) -> Result<(), MessageError> {
     match message {
         Message::PrePrepare(proposal) => to.accept(proposal),
         Message::Prepare(vote) => to.on_prepare(vote),

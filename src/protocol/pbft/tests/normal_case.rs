@@ -1,8 +1,8 @@
 //! The three phases, and the window.
 
 use super::solo::Solo;
+use crate::{Evidence, MessageError};
 use quorate_core::types::Seq;
-use quorate_message::{Evidence, Reject};
 
 /// NC-4.
 #[test]
@@ -12,7 +12,7 @@ fn rejects_proposal_during_view_change() {
     assert_eq!(solo.view(), 1);
     let batch = super::batch(1);
     let out = solo.propose(1, 1, batch);
-    assert_eq!(out.reject, Some(Reject::ChangingViews));
+    assert_eq!(out.reject, Some(MessageError::ChangingViews));
     assert!(out.prepares.is_empty());
 }
 
@@ -22,11 +22,11 @@ fn rejects_proposals_below_and_above_window() {
     let mut solo = Solo::new(1);
     solo.make_stable(8, None);
     let batch = super::batch(99);
-    assert_eq!(solo.propose(0, 8, batch).reject, Some(Reject::BelowWindow));
+    assert_eq!(solo.propose(0, 8, batch).reject, Some(MessageError::BelowWindow));
     assert_eq!(solo.propose(0, 9, batch).prepares.len(), 1);
     let other = super::batch(98);
     assert_eq!(solo.propose(0, 40, other).prepares.len(), 1);
-    assert_eq!(solo.propose(0, 41, other).reject, Some(Reject::AboveWindow));
+    assert_eq!(solo.propose(0, 41, other).reject, Some(MessageError::AboveWindow));
 }
 
 /// NC-8, MS-3: the pre-prepare and `Q - 1` prepares are needed.
@@ -72,7 +72,7 @@ fn prepares_for_other_digest_view_or_number_do_not_count() {
     assert!(solo.prepare_from(4, 0, 1, other).commits.is_empty());
     assert!(solo.prepare_from(4, 0, 2, batch).commits.is_empty());
     let out = solo.prepare_from(5, 1, 1, batch);
-    assert_eq!(out.reject, Some(Reject::FutureView));
+    assert_eq!(out.reject, Some(MessageError::FutureView));
     assert!(out.commits.is_empty());
     assert_eq!(solo.prepare_from(6, 0, 1, batch).commits.len(), 1);
 }
@@ -106,7 +106,7 @@ fn window_stops_at_the_end_of_the_epoch() {
     let mut solo = Solo::new(1);
     solo.make_stable(16, Some(Seq(40)));
     assert_eq!(solo.propose(0, 40, super::batch(1)).prepares.len(), 1);
-    assert_eq!(solo.propose(0, 41, super::batch(2)).reject, Some(Reject::AboveWindow));
+    assert_eq!(solo.propose(0, 41, super::batch(2)).reject, Some(MessageError::AboveWindow));
 }
 
 /// OP-3: its released reservation would not cover a later vote.

@@ -2,11 +2,11 @@
 
 use super::{batch, deliver, options, sign};
 use crate::{Agreement, AgreementOptions, Event, Message, Output, Record};
-use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
-use quorate_message::{
-    Checkpoint, CheckpointCertificate, Commit, Evidence, NewView, PrePrepare, Prepare,
-    PreparedCertificate, Reject, Signed, Verified, ViewChange, new_view,
+use crate::{
+    Checkpoint, CheckpointCertificate, Commit, Evidence, MessageError, NewView, PrePrepare,
+    Prepare, PreparedCertificate, Signed, Verified, ViewChange, new_view,
 };
+use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
 
 pub(super) struct Solo {
     pub(super) agreement: Agreement,
@@ -18,7 +18,7 @@ pub(super) struct Solo {
 /// What has followed from a message.
 #[derive(Default)]
 pub(super) struct Outcome {
-    pub(super) reject: Option<Reject>,
+    pub(super) reject: Option<MessageError>,
     pub(super) prepares: Vec<Prepare>,
     pub(super) commits: Vec<Commit>,
     pub(super) view_changes: Vec<ViewChange>,

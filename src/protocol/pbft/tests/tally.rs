@@ -1,9 +1,9 @@
 //! Compares the tally of votes with a simple reference implementation.
 
 use crate::tally::{Counted, Tally};
+use crate::{Commit, MessageError, Signed, Verified};
 use proptest::prelude::*;
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
-use quorate_message::{Commit, Reject, Signed, Verified};
 
 /// The replica and digest of a vote. A small integer stands for the digest.
 type Ballot = (u16, u8);
@@ -83,7 +83,7 @@ proptest! {
                 Ok(Counted::First) => Verdict::First,
                 Ok(Counted::Conflicting(earlier)) => Verdict::Conflicting(ballot(&earlier)),
                 Err(reject) => {
-                    assert_eq!(reject, Reject::Duplicate);
+                    assert_eq!(reject, MessageError::Duplicate);
                     Verdict::Duplicate
                 }
             };
@@ -105,6 +105,6 @@ fn conflicting_votes_both_count_and_are_evidence() {
     };
     assert_eq!(*earlier, one);
     assert!(other.conflict(&earlier).is_some(), "conflicting votes are evidence");
-    assert!(matches!(tally.count(vote((1, 3))), Err(Reject::Duplicate)));
+    assert!(matches!(tally.count(vote((1, 3))), Err(MessageError::Duplicate)));
     assert_eq!(tally.held(), 2);
 }

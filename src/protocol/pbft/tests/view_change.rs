@@ -1,7 +1,7 @@
 //! Leaving and entering views.
 
 use super::solo::Solo;
-use quorate_message::{Evidence, Reject};
+use crate::{Evidence, MessageError};
 
 /// EV-1.
 #[test]
@@ -11,7 +11,7 @@ fn conflicting_view_changes_of_one_replica_are_evidence() {
     let digest = super::batch(1);
     let certificate = solo.prepared(1, digest);
     let out = solo.view_change_from(0, 1, &[certificate]);
-    assert_eq!(out.reject, Some(Reject::Conflict));
+    assert_eq!(out.reject, Some(MessageError::Conflict));
     assert!(matches!(out.evidence[..], [Evidence::ViewChange(..)]));
 }
 
@@ -47,8 +47,8 @@ fn votes_that_overtake_the_new_view_count() {
 fn views_never_go_back() {
     let mut solo = Solo::new(3);
     solo.enter(6, &[]);
-    assert_eq!(solo.enter(5, &[]).reject, Some(Reject::OldView));
-    assert_eq!(solo.view_change_from(0, 6, &[]).reject, Some(Reject::OldView));
+    assert_eq!(solo.enter(5, &[]).reject, Some(MessageError::OldView));
+    assert_eq!(solo.view_change_from(0, 6, &[]).reject, Some(MessageError::OldView));
     assert_eq!(solo.view(), 6);
     solo.restart();
     assert_eq!(solo.view(), 6);
@@ -64,7 +64,7 @@ fn no_votes_in_old_view_after_view_change() {
     solo.leave_for(1);
     assert_eq!(solo.view(), 1);
     let out = solo.prepare_from(2, 0, 1, batch);
-    assert_eq!(out.reject, Some(Reject::OldView));
+    assert_eq!(out.reject, Some(MessageError::OldView));
     assert_eq!(out.votes(), 0);
     assert_eq!(solo.propose(0, 2, next).votes(), 0);
 }
@@ -77,7 +77,7 @@ fn no_votes_in_old_view_after_restart() {
     solo.restart();
     let batch = super::batch(1);
     let out = solo.propose(0, 1, batch);
-    assert_eq!(out.reject, Some(Reject::OldView));
+    assert_eq!(out.reject, Some(MessageError::OldView));
     assert!(out.prepares.is_empty());
 }
 

@@ -7,7 +7,9 @@ use quorate_core::crypto::Scheme;
 use quorate_core::types::Seq;
 use quorate_execution::{RestoreStateError, UsesProgramsError};
 use quorate_message::origin::{ClientConflict, Origin};
-use quorate_message::{ActiveEpoch, EpochProof, Reject, VerifiedGenesis, Verifier};
+use quorate_message::{
+    ActiveEpoch, EpochProof, Reject, VerifiedEpochProof, VerifiedGenesis, Verifier,
+};
 use quorate_state::{Base, Tree};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +33,7 @@ pub struct DiskContents {
     pub(crate) records: Vec<VerifiedRecord>,
     pub(crate) keys: Option<StoredKeys>,
     /// The epoch proofs from epoch 0 to `epoch`.
-    pub(crate) epoch_proofs: Vec<Arc<EpochProof>>,
+    pub(crate) epoch_proofs: Vec<VerifiedEpochProof>,
     pub(crate) states: BTreeMap<Seq, Tree>,
     pub(crate) base: Option<Base>,
 }
@@ -79,8 +81,7 @@ impl DiskContents {
         let records = verified
             .map(|(index, record)| record.map_err(|reject| StartError::Record { index, reject }))
             .collect::<Result<_, _>>()?;
-        let epoch_proofs = chain.into_iter().map(|verified| verified.epoch_proof).collect();
-        Ok(DiskContents { epoch, records, keys, epoch_proofs, states, base: None })
+        Ok(DiskContents { epoch, records, keys, epoch_proofs: chain, states, base: None })
     }
 
     /// Returns the description of the snapshot from which this cluster was restored, if the caller

@@ -50,7 +50,9 @@ impl LostProofs {
         // We ignore proofs beyond the epoch of the log. The replica will begin those epochs in the
         // usual way once it has started.
         let missing = self.wanted.0 - self.reached.number().0;
-        for VerifiedEpochProof { epoch_proof, epoch } in proofs.into_iter().take(missing as usize) {
+        for VerifiedEpochProof { epoch_proof, epoch, .. } in
+            proofs.into_iter().take(missing as usize)
+        {
             assert_eq!(epoch.previous, self.reached.id(), "the proofs were verified from here on");
             if epoch.number() == self.wanted && epoch_proof.certificate.digest() != self.first_state
             {

@@ -92,7 +92,9 @@ use announcements::Announcements;
 use quorate_core::crypto::{Signer, VotingSecret};
 use quorate_core::types::{Digest, Epoch, Instant, Nonce, ReplicaId};
 use quorate_message::verify::MAX_EPOCH_PROOFS;
-use quorate_message::{ActiveEpoch, EpochProof, VerifiedEpochProof};
+use quorate_message::{
+    ActiveEpoch, CheckpointCertificate, EpochProof, Verified, VerifiedEpochProof,
+};
 use quorate_pbft::{self as pbft, Agreement, AgreementOptions};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -130,6 +132,8 @@ pub(crate) struct Epochs {
     id: ReplicaId,
     /// The epoch proofs from the first epoch to the current one.
     proofs: Vec<Arc<EpochProof>>,
+    /// The certificate in the last of these proofs.
+    start_certificate: Option<Verified<CheckpointCertificate>>,
     participation: Participation,
     /// The nonce of the latest query in which this replica asked its peers for its own signatures
     /// (the start query).
@@ -143,7 +147,7 @@ impl Epochs {
     pub(crate) fn start(
         options: StartOptions,
         epoch: &ActiveEpoch,
-        proofs: Vec<Arc<EpochProof>>,
+        chain: Vec<VerifiedEpochProof>,
         keys: Option<StoredKeys>,
         log: Vec<pbft::Record>,
         now: Instant,
@@ -179,7 +183,8 @@ impl Epochs {
 
         let mut epochs = Epochs {
             id,
-            proofs,
+            start_certificate: chain.last().map(|last| last.certificate.clone()),
+            proofs: chain.into_iter().map(|link| link.epoch_proof).collect(),
             participation: Participation::AwaitingNextEpoch,
             start_nonce: options.nonce,
             voting_keys,
@@ -199,13 +204,14 @@ impl Epochs {
         now: Instant,
         out: &mut Effects,
     ) -> Agreement {
-        for VerifiedEpochProof { epoch_proof, epoch } in later {
+        for VerifiedEpochProof { epoch_proof, certificate, epoch } in later {
             // If we began the same epoch twice, we would forget our votes in it but keep the key,
             // and could then sign conflicting votes.
             let next = Epoch(self.proofs.len() as u64).next();
             assert_eq!(epoch.number(), next, "each epoch begins once, and in order");
             out.add_epoch_proof(epoch.number(), Arc::clone(epoch_proof));
             self.proofs.push(Arc::clone(epoch_proof));
+            self.start_certificate = Some(certificate.clone());
         }
         let epoch = &later.last().expect("there is a later epoch").epoch;
 
@@ -246,6 +252,11 @@ impl Epochs {
 
     pub(crate) fn proofs(&self) -> &[Arc<EpochProof>] {
         &self.proofs
+    }
+
+    /// The previous epoch's certificate of the checkpoint with which this one begins.
+    pub(crate) fn start_certificate(&self) -> Option<&Verified<CheckpointCertificate>> {
+        self.start_certificate.as_ref()
     }
 
     pub(crate) fn keys(&self) -> &VotingKeys {
@@ -320,7 +331,7 @@ mod invariants {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Epochs {
                 counted: proofs, participation;
-                single: voting_keys;
+                single: start_certificate, voting_keys;
                 fixed: id, start_nonce, announcements;
             });
             inspection.at_most("epoch proofs", proofs.len(), inspection.scale.epochs);

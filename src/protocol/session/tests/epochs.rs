@@ -7,7 +7,7 @@ use quorate_core::wire;
 use quorate_message::epoch::CONFIGURATION;
 use quorate_message::stream::{MAX_CREDIT, Page};
 use quorate_message::verify::MAX_EPOCH_PROOFS;
-use quorate_message::{ActiveEpoch, Configuration, EpochProof, ReceiptCertificate, Signed};
+use quorate_message::{ActiveEpoch, Configuration, EpochProof, Signed};
 use quorate_message::{Checkpoint, CheckpointCertificate, Verified};
 use quorate_receipt::{InvalidReceipt, Receipt, authenticate};
 use quorate_state::state::system_key;
@@ -292,9 +292,7 @@ fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
         };
         let signed = [0, 1, 2].map(sign);
         saved.certificate =
-            ReceiptCertificate::new(epochs[0].committee(), &signed[0].body, &signed)
-                .expect("a quorum")
-                .into_inner();
+            signed[0].body.certify(epochs[0].committee(), &signed).expect("a quorum").into_inner();
         saved.clone()
     };
     let last = sign_for(CHECKPOINT);

@@ -122,7 +122,10 @@ fn receipt_with_another_time_or_name_does_not_count() {
             assert_eq!(client.deliver_receipt(body(by, 1, 9, "a", "fine")), Ok(()));
         }
         let certificate = &client.only_receipts().2.expect("three replicas agree")[0].certificate;
-        assert_eq!((certificate.time(), certificate.names()), (truth.time, truth.names));
+        assert_eq!(
+            (certificate.claim().time, certificate.claim().names),
+            (truth.time, truth.names)
+        );
     }
 }
 

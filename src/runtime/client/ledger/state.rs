@@ -102,7 +102,7 @@ async fn ask_for_checkpoints(
                 },
                 LedgerRecord::State(None) => epoch.start(),
                 LedgerRecord::State(Some(stable))
-                    if replay.verifier().certificate(stable.clone()).is_ok() =>
+                    if replay.verifier().verify(stable.clone()).is_ok() =>
                 {
                     stable.seq()
                 }

@@ -49,7 +49,7 @@ impl Merge {
     pub(super) fn new(first_epoch: Arc<ActiveEpoch>, until: Until) -> Merge {
         let mut forks = ForkCheck::default();
         let mut epochs = BTreeMap::new();
-        for VerifiedEpochProof { epoch_proof, epoch } in first_epoch.genesis().proven_epochs() {
+        for VerifiedEpochProof { epoch_proof, epoch, .. } in first_epoch.genesis().proven_epochs() {
             forks
                 .add(CLUSTER_FILE, epoch.start(), epoch_proof.certificate.digest())
                 .expect("each epoch starts at a higher number");

@@ -5,9 +5,9 @@
 use super::support::*;
 use crate::hostile::{RawTls, Waste, endless_handshake};
 use crate::meter::{FloodError, SUSPENSION};
+use crate::node_status::FloodSender;
 use crate::{Acceptor, Connection, ConnectionRefusal, DialError, Endpoint, FrameError};
 use quorate_core::types::ReplicaId;
-use quorate_message::node_status::FloodSender;
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::pin;

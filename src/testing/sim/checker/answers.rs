@@ -465,13 +465,13 @@ impl Checker {
         receipt: &Receipted,
     ) {
         let certificate = &receipt.certificate;
-        let number = certificate.number().0;
+        let number = certificate.claim().number.0;
         let result = Digest::of(&done.result);
-        let operation = certificate.operation();
+        let operation = certificate.claim().operation;
         let seq = done.seq.0;
-        let says_so = certificate.client() == client
+        let says_so = certificate.claim().client == client
             && numbers.contains(&number)
-            && (certificate.seq().0, certificate.result()) == (seq, result)
+            && (certificate.claim().seq.0, certificate.claim().result) == (seq, result)
             && receipt.result == done.result;
         let members: BTreeSet<ReplicaId> = certificate.voters().collect();
         let epoch = Epoch(receipt.epoch_proofs.len() as u64);

@@ -262,7 +262,7 @@ fn stable_at(seq: u64) -> Record {
     let verifier = Verifier::new(genesis, Model);
     let votes = [0, 1, 2].map(|id| {
         let vote = Checkpoint { seq: Seq(seq), digest: A, by: r(id) };
-        verifier.signed(sign(vote)).expect("a valid signature")
+        verifier.verify(sign(vote)).expect("a valid signature")
     });
     let certificate = CheckpointCertificate::new(committee, Seq(seq), A, &votes);
     Record::Stable(certificate.expect("a quorum").into_inner())

@@ -5,7 +5,7 @@ use quorate_core::crypto::{Check, PublicKey, SigningDomain};
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId};
 use quorate_core::wire;
 use quorate_message::batch::NULL;
-use quorate_message::{Batch, BatchItem, Body, NextKey, PeerMessage, Request, Signed};
+use quorate_message::{Batch, BatchItem, Body, NextKey, PeerMessage, Request, Signable, Signed};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The batches that were sent, and the items that were really signed.

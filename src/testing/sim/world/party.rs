@@ -15,8 +15,8 @@ use quorate_core::types::{
 };
 use quorate_core::wire::{self};
 use quorate_message::{
-    AdminVote, Body, ChangeProposal, Checkpoint, ClientMessage, Commit, Endorsement, Fetch,
-    LedgerQuery, LedgerRecord, LedgerResponse, PeerMessage, PrePrepare, Prepare, Signed, ToClient,
+    AdminVote, ChangeProposal, Checkpoint, ClientMessage, Commit, Endorsement, Fetch, LedgerQuery,
+    LedgerRecord, LedgerResponse, PeerMessage, PrePrepare, Prepare, Signable, Signed, ToClient,
     ViewChange,
 };
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use super::{clusters, refused};
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Timestamp, View};
 use quorate_message::{
     Batch, Commit, CommitCertificate, Endorsement, Parameters, PeerMessage, Prepare,
-    PreparedCertificate, ReceiptBody, ReceiptCertificate, Reject, Signed, Verified,
+    PreparedCertificate, ReceiptBody, Reject, Signed, Verified,
 };
 use world::certificates::{CLIENTS, digest, endorsement, endorsements, parameters, receipt_body};
 use world::{Cluster, committed_of, prepared_of, receipted_of, stable_of};
@@ -39,7 +39,7 @@ const KINDS: [Kind; 4] = [
         },
         judge: |cluster, view, seq, digest, members| {
             let proposal = cluster.pre_prepare(view.0, seq.0, digest);
-            cluster.verifier.certificate(prepared_of(proposal, members)).map(drop)
+            cluster.verifier.verify(prepared_of(proposal, members)).map(drop)
         },
     },
     Kind {
@@ -50,7 +50,7 @@ const KINDS: [Kind; 4] = [
             endorsements(by, |by| cluster.commit(by, view.0, seq.0, digest))
         },
         judge: |cluster, view, seq, digest, members| {
-            cluster.verifier.certificate(committed_of(view, seq, digest, members)).map(drop)
+            cluster.verifier.verify(committed_of(view, seq, digest, members)).map(drop)
         },
     },
     Kind {
@@ -61,7 +61,7 @@ const KINDS: [Kind; 4] = [
             endorsements(by, |by| cluster.checkpoint(by, seq.0, digest))
         },
         judge: |cluster, _, seq, digest, members| {
-            cluster.verifier.certificate(stable_of(seq, digest, members)).map(drop)
+            cluster.verifier.verify(stable_of(seq, digest, members)).map(drop)
         },
     },
     Kind {
@@ -73,7 +73,7 @@ const KINDS: [Kind; 4] = [
         },
         judge: |cluster, _, seq, digest, members| {
             let forged = receipted_of(receipt_body(seq.0, digest), members);
-            cluster.verifier.certificate(forged).map(drop)
+            cluster.verifier.verify(forged).map(drop)
         },
     },
 ];
@@ -219,11 +219,11 @@ fn prepared_certificate_needs_pre_prepare_of_primary() {
         });
         let mut forged = cluster.pre_prepare(VIEW.0, SEQ.0, a);
         forged.signature.0[0] ^= 1;
-        let verdict = cluster.verifier.certificate(prepared_of(forged, prepares.clone()));
+        let verdict = cluster.verifier.verify(prepared_of(forged, prepares.clone()));
         assert_eq!(refused(verdict), Reject::BadSignature);
         let mut usurped = cluster.pre_prepare(VIEW.0, SEQ.0, a).body;
         usurped.by = ReplicaId(cluster.size() - 1);
-        let verdict = cluster.verifier.certificate(prepared_of(cluster.sign(usurped), prepares));
+        let verdict = cluster.verifier.verify(prepared_of(cluster.sign(usurped), prepares));
         assert_eq!(refused(verdict), Reject::WrongRole);
     }
 }
@@ -256,8 +256,7 @@ fn rejects_receipts_with_different_contents() {
     for cluster in clusters() {
         let body = receipt_body(SEQ.0, digest("a"));
         let members = endorsements(&cluster.lowest(), |by| cluster.receipt(by, SEQ.0, digest("a")));
-        let judge =
-            |body, members| cluster.verifier.certificate(receipted_of(body, members)).map(drop);
+        let judge = |body, members| cluster.verifier.verify(receipted_of(body, members)).map(drop);
         assert_eq!(judge(body, members.clone()), Ok(()));
         let others = [
             ReceiptBody { client: ClientId(2), ..body },
@@ -290,8 +289,8 @@ fn rejects_receipts_for_number_zero() {
         let sign = |by: &u16| cluster.sign(ReceiptBody { by: ReplicaId(*by), ..zero });
         let members = cluster.lowest().iter().map(|by| endorsement(&sign(by))).collect();
         let forged = receipted_of(zero, members);
-        assert_eq!(refused(cluster.verifier.certificate(forged)), Reject::OutOfRange);
-        assert_eq!(refused(cluster.verifier.signed(sign(&1))), Reject::OutOfRange);
+        assert_eq!(refused(cluster.verifier.verify(forged)), Reject::OutOfRange);
+        assert_eq!(refused(cluster.verifier.verify(sign(&1))), Reject::OutOfRange);
     }
 }
 
@@ -302,10 +301,10 @@ fn rejects_receipts_of_other_cluster() {
     let other = Cluster::new(4, CLIENTS, Parameters { batch_items: 4, ..parameters() });
     assert_eq!(cluster.genesis.replicas, other.genesis.replicas);
     let receipted = other.any_receipted(SEQ.0, digest("a"));
-    assert!(other.verifier.certificate(receipted.clone()).is_ok());
-    assert_eq!(refused(cluster.verifier.certificate(receipted)), Reject::BadSignature);
+    assert!(other.verifier.verify(receipted.clone()).is_ok());
+    assert_eq!(refused(cluster.verifier.verify(receipted)), Reject::BadSignature);
     let receipt = other.receipt(1, SEQ.0, digest("a"));
-    assert_eq!(refused(cluster.verifier.signed(receipt)), Reject::BadSignature);
+    assert_eq!(refused(cluster.verifier.verify(receipt)), Reject::BadSignature);
 }
 
 /// `P4`
@@ -341,10 +340,10 @@ fn verifier_accepts_certificates_built_from_votes() {
         let committee = cluster.genesis.committee();
         let a = digest("a");
         let verified = |vote: Signed<Prepare>| -> Verified<Signed<Prepare>> {
-            cluster.verifier.signed(vote).expect("a valid vote")
+            cluster.verifier.verify(vote).expect("a valid vote")
         };
         let proposal = cluster.pre_prepare(VIEW.0, SEQ.0, a);
-        let proposal = cluster.verifier.signed(proposal).expect("a valid proposal");
+        let proposal = cluster.verifier.verify(proposal).expect("a valid proposal");
         // The prepares of all backups, unordered, among prepares for other numbers and digests.
         let mut votes: Vec<Verified<Signed<Prepare>>> = Vec::new();
         for by in (0..cluster.size()).rev().filter(|by| *by != cluster.primary(VIEW.0)) {
@@ -357,11 +356,11 @@ fn verifier_accepts_certificates_built_from_votes() {
             votes.push(verified(cluster.prepare(by, VIEW.0, SEQ.0, a)));
         }
         let made = PreparedCertificate::new(committee, &proposal, &votes).expect("enough");
-        assert!(cluster.verifier.certificate(made.into_inner()).is_ok());
+        assert!(cluster.verifier.verify(made.into_inner()).is_ok());
 
         let commits: Vec<Verified<Signed<Commit>>> = (0..cluster.size())
             .rev()
-            .map(|by| cluster.verifier.signed(cluster.commit(by, VIEW.0, SEQ.0, a)).expect("true"))
+            .map(|by| cluster.verifier.verify(cluster.commit(by, VIEW.0, SEQ.0, a)).expect("true"))
             .collect();
         let few = commits.iter().take(usize::from(cluster.quorum()) - 1);
         assert!(CommitCertificate::new(committee, VIEW, SEQ, a, few).is_none());
@@ -370,18 +369,18 @@ fn verifier_accepts_certificates_built_from_votes() {
         let receipts: Vec<Verified<Signed<ReceiptBody>>> = (0..cluster.size())
             .rev()
             .flat_map(|by| [cluster.receipt(by, SEQ.0, digest("b")), cluster.receipt(by, SEQ.0, a)])
-            .map(|receipt| cluster.verifier.signed(receipt).expect("true"))
+            .map(|receipt| cluster.verifier.verify(receipt).expect("true"))
             .collect();
         let body = receipt_body(SEQ.0, a);
         let few = receipts.iter().take(2 * usize::from(cluster.quorum()) - 1);
-        assert!(ReceiptCertificate::new(committee, &body, few).is_none());
-        let made = ReceiptCertificate::new(committee, &body, &receipts).expect("enough");
+        assert!(body.certify(committee, few).is_none());
+        let made = body.certify(committee, &receipts).expect("enough");
         assert_eq!(made.body_of(&made.endorsements()[0]), ReceiptBody { by: ReplicaId(0), ..body });
-        assert!(cluster.verifier.certificate(made.into_inner()).is_ok());
+        assert!(cluster.verifier.verify(made.into_inner()).is_ok());
 
         let made = CommitCertificate::new(committee, VIEW, SEQ, a, &commits).expect("enough");
         let voters: Vec<ReplicaId> = made.voters().collect();
         assert_eq!(voters, cluster.lowest().into_iter().map(ReplicaId).collect::<Vec<_>>());
-        assert!(cluster.verifier.certificate(made.into_inner()).is_ok());
+        assert!(cluster.verifier.verify(made.into_inner()).is_ok());
     }
 }

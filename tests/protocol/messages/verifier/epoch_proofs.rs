@@ -100,11 +100,11 @@ fn rejects_certificate_of_another_state_at_the_proven_end() {
     let digests = [proof.certificate.digest(), digest("other")];
     let genesis = cluster.genesis.with_epoch_proofs(vec![proof], cluster.signatures.clone());
     let verifier = Verifier::new(genesis.expect("a valid proof"), cluster.signatures.clone());
-    let verdicts = digests.map(|digest| verifier.certificate(cluster.any_stable(40, digest)).err());
+    let verdicts = digests.map(|digest| verifier.verify(cluster.any_stable(40, digest)).err());
     assert_eq!(verdicts, [None, Some(Reject::ContradictsClusterFile)]);
     let [one, other] = digests.map(|digest| cluster.checkpoint(1, 40, digest));
-    assert!(verifier.signed(other.clone()).is_ok());
-    assert!(verifier.evidence(Evidence::Checkpoint(one, other)).is_ok());
+    assert!(verifier.verify(other.clone()).is_ok());
+    assert!(verifier.verify(Evidence::Checkpoint(one, other)).is_ok());
 }
 
 /// EP-9: removed replicas may have kept their keys.
@@ -118,10 +118,10 @@ fn rejects_each_kind_of_vote_after_the_proven_end() {
     let after_end = Some(Reject::ContradictsClusterFile);
     for (seq, expected) in [(40, None), (44, after_end)] {
         let verdicts = [
-            verifier.signed(cluster.prepare(1, 0, seq, any)).err(),
-            verifier.signed(cluster.commit(1, 0, seq, any)).err(),
-            verifier.signed(cluster.checkpoint(1, seq, any)).err(),
-            verifier.signed(cluster.receipt(1, seq, any)).err(),
+            verifier.verify(cluster.prepare(1, 0, seq, any)).err(),
+            verifier.verify(cluster.commit(1, 0, seq, any)).err(),
+            verifier.verify(cluster.checkpoint(1, seq, any)).err(),
+            verifier.verify(cluster.receipt(1, seq, any)).err(),
         ];
         assert_eq!(verdicts, [expected; 4], "number {seq}");
     }

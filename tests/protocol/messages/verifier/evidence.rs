@@ -16,7 +16,7 @@ fn conflicting_messages_are_evidence_against_their_author() {
         .evidence()
         .into_iter()
         .map(|evidence| {
-            let proved = samples.cluster.verifier.evidence(evidence).expect("valid evidence");
+            let proved = samples.cluster.verifier.verify(evidence).expect("valid evidence");
             proved.accused().0
         })
         .collect();
@@ -52,7 +52,7 @@ fn messages_without_conflict_are_no_evidence() {
         let place = (ReplicaId(1), View(1), Seq(4), a);
         let conflict = (ReplicaId(1), View(1), Seq(4), b);
         for evidence in pairs(&cluster, place, conflict) {
-            assert!(cluster.verifier.evidence(evidence).is_ok());
+            assert!(cluster.verifier.verify(evidence).is_ok());
         }
         let harmless: [Place; 3] =
             [place, (ReplicaId(1), View(1), Seq(8), b), (ReplicaId(2), View(1), Seq(4), b)];
@@ -66,7 +66,7 @@ fn messages_without_conflict_are_no_evidence() {
         let elsewhere = (ReplicaId(1), View(2), Seq(4), b);
         let [pre_prepares, prepares, commits, _] = pairs(&cluster, place, elsewhere);
         for evidence in [pre_prepares, prepares, commits] {
-            assert_eq!(refused(cluster.verifier.evidence(evidence)), Reject::NoConflict);
+            assert_eq!(refused(cluster.verifier.verify(evidence)), Reject::NoConflict);
         }
     }
 }
@@ -78,7 +78,7 @@ fn view_changes_conflict_only_within_one_view() {
     let view_change = samples.view_change(2);
     let judge = |other: Signed<_>| {
         let evidence = Evidence::ViewChange(Box::new(view_change.clone()), Box::new(other));
-        cluster.verifier.evidence(evidence).map(drop)
+        cluster.verifier.verify(evidence).map(drop)
     };
     assert_eq!(judge(view_change.clone()), Err(Reject::NoConflict));
     assert_eq!(judge(cluster.view_change_with(2, 2, None, vec![])), Ok(()));
@@ -96,10 +96,10 @@ fn evidence_needs_two_signatures_of_the_accused() {
     for evidence in
         [Evidence::Commit(one.clone(), forged.clone()), Evidence::Commit(forged, one.clone())]
     {
-        assert_eq!(refused(cluster.verifier.evidence(evidence)), Reject::BadSignature);
+        assert_eq!(refused(cluster.verifier.verify(evidence)), Reject::BadSignature);
     }
     let stranger = |text| cluster.commit(cluster.stranger(), 0, 1, digest(text));
     let evidence = Evidence::Commit(stranger("a"), stranger("b"));
-    assert_eq!(refused(cluster.verifier.evidence(evidence)), Reject::UnknownAuthor);
-    assert!(cluster.verifier.evidence(Evidence::Commit(one, other)).is_ok());
+    assert_eq!(refused(cluster.verifier.verify(evidence)), Reject::UnknownAuthor);
+    assert!(cluster.verifier.verify(Evidence::Commit(one, other)).is_ok());
 }

@@ -46,7 +46,7 @@ fn vote_needs_signature_of_named_replica() {
                 let view_change = cluster.sign_as(signer, view_change);
                 let peer = |message| cluster.verifier.peer(message).map(drop);
                 assert_eq!(peer(PeerMessage::Commit(commit)), expected);
-                assert_eq!(cluster.verifier.signed(receipt).map(drop), expected);
+                assert_eq!(cluster.verifier.verify(receipt).map(drop), expected);
                 assert_eq!(peer(PeerMessage::Checkpoint(checkpoint)), expected);
                 assert_eq!(peer(PeerMessage::NextKey(next_key)), expected);
                 assert_eq!(peer(PeerMessage::ViewChange(view_change)), expected);
@@ -64,7 +64,7 @@ fn client_key_signs_no_votes_and_replica_key_no_requests() {
     let cluster = Cluster::of(4);
     let request = request_body(1, 1, 0, &["a"]);
     let request = cluster.sign_as(Author::Replica(ReplicaId(1)), request);
-    assert_eq!(refused(cluster.verifier.request(request)), Reject::BadSignature);
+    assert_eq!(refused(cluster.verifier.verify(request)), Reject::BadSignature);
     let vote = cluster.commit(1, 1, 1, digest("a")).body;
     let vote = cluster.sign_as(Author::Client(ClientId(1)), vote);
     assert_eq!(refused(cluster.verifier.peer(PeerMessage::Commit(vote))), Reject::BadSignature);

@@ -18,7 +18,7 @@ fn judge(
     operations: &[&str],
 ) -> Result<(), Reject> {
     let request = cluster.sign(request_body(0, first, acknowledged, operations));
-    let alone = cluster.verifier.request(request.clone()).map(drop);
+    let alone = cluster.verifier.verify(request.clone()).map(drop);
     let relayed = cluster.verifier.peer(PeerMessage::Relay(request.clone())).map(drop);
     let sent = cluster.verifier.client(ClientMessage::Request(request.clone())).map(drop);
     let batched = verdict_on(cluster, Batch::new(Timestamp(1), vec![BatchItem::Request(request)]));
@@ -65,13 +65,13 @@ fn rejects_requests_with_impossible_numbers() {
 fn request_is_valid_if_the_named_key_signed_it() {
     let cluster = Cluster::of(4);
     let unknown = cluster.sign(request_body(world::certificates::CLIENTS, 1, 0, &["a"]));
-    assert!(cluster.verifier.request(unknown).is_ok());
+    assert!(cluster.verifier.verify(unknown).is_ok());
     let body = request_body(0, 1, 0, &["a"]);
     let forged = cluster.sign_as(Author::Client(ClientId(1)), body.clone());
-    assert_eq!(refused(cluster.verifier.request(forged)), Reject::BadSignature);
+    assert_eq!(refused(cluster.verifier.verify(forged)), Reject::BadSignature);
     let mut changed = cluster.sign(body);
     changed.body.operations = vec![Blob::from("b")].into();
-    assert_eq!(refused(cluster.verifier.request(changed)), Reject::BadSignature);
+    assert_eq!(refused(cluster.verifier.verify(changed)), Reject::BadSignature);
 }
 
 /// ID-8
@@ -80,14 +80,14 @@ fn signature_and_digests_cover_every_byte_of_a_large_operation() {
     let cluster = Cluster::new(4, CLIENTS, Parameters { bundle_bytes: 1 << 10, ..parameters() });
     let large = "x".repeat(300);
     let genuine = cluster.sign(request_body(0, 1, 0, &["a", &large, &large]));
-    assert!(cluster.verifier.request(genuine.clone()).is_ok());
+    assert!(cluster.verifier.verify(genuine.clone()).is_ok());
     let digest = |request| Batch::new(Timestamp(1), vec![BatchItem::Request(request)]).digest();
     for at in [0, 150, 299] {
         let mut other = large.clone();
         other.replace_range(at..=at, "y");
         let mut changed = genuine.clone();
         changed.body = request_body(0, 1, 0, &["a", &large, &other]);
-        assert_eq!(refused(cluster.verifier.request(changed.clone())), Reject::BadSignature);
+        assert_eq!(refused(cluster.verifier.verify(changed.clone())), Reject::BadSignature);
         assert_ne!(changed.body.digests().last(), genuine.body.digests().last());
         assert_eq!(changed.body.digests().last(), Some(changed.body.digest_of(other.as_bytes())));
         assert_ne!(digest(changed), digest(genuine.clone()));

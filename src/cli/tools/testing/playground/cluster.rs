@@ -8,7 +8,7 @@ use super::guarantees::Guarantees;
 use super::{POLL_INTERVAL, TIMEOUT, wait_until};
 use quorate_byzantine::find_behaviour;
 use quorate_core::types::{Committee, ReplicaId};
-use quorate_message::node_status::NodeStatus;
+use quorate_net::node_status::NodeStatus;
 use quorate_node::internal::{Dismissal, ReplicaConfig, dismiss};
 use quorate_testkit::Network;
 use quorate_testkit::internal::{Processes, admin};

@@ -9,7 +9,7 @@ use crate::state_machine::machine::Next;
 use crate::state_machine::transitions::Transition;
 use crate::state_machine::{Answer, CallId, Question, Reply};
 use quorate_core::types::{Instant, Span};
-use quorate_message::node_status::{MAX_REQUEST_WAIT, is_data_full};
+use quorate_net::node_status::{MAX_REQUEST_WAIT, is_data_full};
 
 /// How long a page waits for the size. Kubernetes gives a probe one second by default.
 const MAX_WAIT: Span = Span::milliseconds(750);

@@ -3,10 +3,10 @@
 //! These messages are JSON, and play no part in agreement. The names of their fields are part of the
 //! interface.
 
-use crate::{EpochProof, Evidence, Parameters};
 use quorate_core::hex::unhex;
 use quorate_core::types::Principal;
 use quorate_core::wire::{self, List};
+use quorate_message::{EpochProof, Evidence, Parameters};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

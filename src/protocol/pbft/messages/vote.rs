@@ -4,11 +4,13 @@
 //! The table at the end of this file declares each kind once. Its order is part of the encodings of
 //! [`SignedVote`] and [`Evidence`].
 
-use super::bodies::{Body, Checkpoint, Commit, NewView, PrePrepare, Prepare, Signed, ViewChange};
-use super::reject::Reject;
-use super::verified::Verified;
-use super::verify::SignatureChecks;
+use super::checks::{Rules, ensure};
+use super::{
+    Checkable, Checkpoint, Commit, EpochContext, MessageError, NewView, PrePrepare, Prepare,
+    Signable, Signed, Verified, ViewChange,
+};
 use bincode::{Decode, Encode};
+use quorate_core::crypto::{Check, Tag};
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_core::wire;
 
@@ -24,7 +26,7 @@ pub struct VoteId {
 }
 
 /// The body of a vote.
-pub trait Vote: Body + PartialEq {
+pub trait Vote: Signable + PartialEq {
     /// Identifies the vote among those of its author.
     fn id(&self) -> VoteId;
 
@@ -41,7 +43,7 @@ pub trait Vote: Body + PartialEq {
 }
 
 macro_rules! vote_kinds {
-    ($($kind:ident($stored:ty): |$body:ident| $view:expr, $seq:expr, $digest:expr;)*) => {
+    ($($kind:ident($stored:ty), $tag:literal: |$body:ident| $view:expr, $seq:expr, $digest:expr;)*) => {
         /// The kind of a vote.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum VoteKind {$(
@@ -64,10 +66,12 @@ macro_rules! vote_kinds {
         )*}
 
         impl SignedVote {
+            /// Identifies the vote among those of its author.
             pub fn id(&self) -> VoteId {
                 match self { $(SignedVote::$kind(vote) => vote.body.id(),)* }
             }
 
+            /// The digest voted for.
             pub fn digest(&self) -> Digest {
                 match self { $(SignedVote::$kind(vote) => vote.body.digest(),)* }
             }
@@ -76,10 +80,18 @@ macro_rules! vote_kinds {
             pub fn by(&self) -> ReplicaId {
                 match self { $(SignedVote::$kind(vote) => vote.body.by,)* }
             }
+        }
 
-            /// Checks the rules of the vote, and collects its signatures.
-            pub(super) fn collect(&self, checks: &mut SignatureChecks<'_>) -> Result<(), Reject> {
-                match self { $(SignedVote::$kind(vote) => checks.signed(vote),)* }
+        impl Checkable for SignedVote {
+            type Context = EpochContext;
+            type Error = MessageError;
+
+            fn check(
+                &self,
+                epoch: &EpochContext,
+                signatures: &mut Vec<Check>,
+            ) -> Result<(), MessageError> {
+                match self { $(SignedVote::$kind(vote) => vote.check(epoch, signatures),)* }
             }
         }
 
@@ -94,15 +106,52 @@ macro_rules! vote_kinds {
                 match self { $(Evidence::$kind(a, b) => a.body.conflicts_with(&b.body),)* }
             }
 
-            /// Collects the two signatures for verification. The other rules for votes are not
-            /// checked, because two conflicting votes prove a fault even if they are otherwise
-            /// invalid.
-            pub(super) fn collect(&self, checks: &mut SignatureChecks<'_>) -> Result<(), Reject> {
-                match self { $(Evidence::$kind(a, b) => checks.both_signatures::<$kind>(a, b),)* }
+            /// The replica that the evidence proves faulty, if it is valid.
+            pub fn accused(&self) -> ReplicaId {
+                self.authors().0
+            }
+        }
+
+        impl Checkable for Evidence {
+            type Context = EpochContext;
+            type Error = MessageError;
+
+            /// The rules for votes are not checked, because two conflicting votes prove a fault
+            /// even if they are otherwise invalid.
+            fn check(
+                &self,
+                epoch: &EpochContext,
+                signatures: &mut Vec<Check>,
+            ) -> Result<(), MessageError> {
+                ensure(self.is_conflict(), MessageError::NoConflict)?;
+                match self {$(
+                    Evidence::$kind(a, b) => {
+                        signatures.push(epoch.signature_of(a)?);
+                        signatures.push(epoch.signature_of(b)?);
+                    }
+                )*}
+                Ok(())
             }
         }
 
         $(
+            impl Signable for $kind {
+                const TAG: Tag = *$tag;
+
+                type Context = EpochContext;
+                type Error = MessageError;
+
+                fn check(
+                    vote: &Signed<$kind>,
+                    epoch: &EpochContext,
+                    signatures: &mut Vec<Check>,
+                ) -> Result<(), MessageError> {
+                    vote.body.rules(epoch, signatures)?;
+                    signatures.push(epoch.signature_of(vote)?);
+                    Ok(())
+                }
+            }
+
             impl Vote for $kind {
                 fn id(&self) -> VoteId {
                     let $body = self;
@@ -129,7 +178,7 @@ macro_rules! vote_kinds {
                 /// Evidence against the author, if this vote conflicts with an earlier one.
                 pub fn conflict(&self, earlier: &Self) -> Option<Verified<Evidence>> {
                     let copy = |vote: &Self| <$stored>::from(Signed::clone(vote));
-                    let evidence = || Verified::new(Evidence::$kind(copy(earlier), copy(self)));
+                    let evidence = || Verified(Evidence::$kind(copy(earlier), copy(self)));
                     self.body.conflicts_with(&earlier.body).then(evidence)
                 }
             }
@@ -137,13 +186,19 @@ macro_rules! vote_kinds {
     };
 }
 
-// Each row gives a kind of vote, the type in which `Evidence` stores it, and expressions for its
-// view, sequence number and digest.
+// Each row gives a kind of vote, the type in which `Evidence` stores it, its domain tag, and
+// expressions for its view, sequence number and digest.
 vote_kinds! {
-    PrePrepare(Signed<PrePrepare>): |body| body.view, body.seq, body.digest;
-    Prepare(Signed<Prepare>): |body| body.view, body.seq, body.digest;
-    Commit(Signed<Commit>): |body| body.view, body.seq, body.digest;
-    Checkpoint(Signed<Checkpoint>): |body| View::FIRST, body.seq, body.digest;
-    ViewChange(Box<Signed<ViewChange>>): |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
-    NewView(Box<Signed<NewView>>): |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
+    PrePrepare(Signed<PrePrepare>), b"quorate1 propose":
+        |body| body.view, body.seq, body.digest;
+    Prepare(Signed<Prepare>), b"quorate1 prepare":
+        |body| body.view, body.seq, body.digest;
+    Commit(Signed<Commit>), b"quorate1 commit_":
+        |body| body.view, body.seq, body.digest;
+    Checkpoint(Signed<Checkpoint>), b"quorate1 checkpt":
+        |body| View::FIRST, body.seq, body.digest;
+    ViewChange(Box<Signed<ViewChange>>), b"quorate1 viewchg":
+        |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
+    NewView(Box<Signed<NewView>>), b"quorate1 newview":
+        |body| body.view, Seq::GENESIS, Digest::of(&wire::encode(body));
 }

@@ -4,17 +4,15 @@
 //! many members as required, in strictly ascending order of replicas, so none counts twice.
 //!
 //! The fields are private. A certificate is either built here from verified votes, or decoded and
-//! then checked by the [`super::Verifier`].
+//! then checked by [`Verified::check`].
 
-use super::bodies::{
-    Author, Body, Checkpoint, ClientNames, Commit, PrePrepare, Prepare, ReceiptBody, Signed,
+use super::checks::ensure;
+use super::{
+    Checkpoint, Commit, EpochContext, MessageError, PrePrepare, Prepare, Signable, Signed, Verified,
 };
-use super::verified::Verified;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::Signature;
-use quorate_core::types::{
-    ClientId, Committee, Digest, ReplicaId, RequestNumber, Seq, Timestamp, View,
-};
+use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
 use quorate_core::wire::List;
 use std::collections::BTreeMap;
 
@@ -23,6 +21,7 @@ use std::collections::BTreeMap;
 pub struct Endorsement {
     /// The member.
     pub by: ReplicaId,
+    /// Its signature of the certificate's body.
     pub signature: Signature,
 }
 
@@ -38,10 +37,18 @@ pub struct PreparedCertificate {
 /// signed body except the author.
 pub trait Claim: Copy {
     /// The body that each replica signs.
-    type Body: Body + PartialEq;
+    type Body: Signable<Context: AsRef<EpochContext>> + PartialEq;
 
     /// The body that this replica signs to endorse the claim.
     fn body_of(self, by: ReplicaId) -> Self::Body;
+
+    /// The replica that signs this body.
+    fn author_of(body: &Self::Body) -> ReplicaId;
+
+    /// Checks the rules that apply only once a quorum has signed the claim.
+    fn check(self, _: &EpochContext) -> Result<(), MessageError> {
+        Ok(())
+    }
 }
 
 /// The signatures of a quorum of replicas for the same claim.
@@ -57,42 +64,50 @@ pub type CommitCertificate = Certificate<CommitClaim>;
 /// Matching checkpoints of a quorum of replicas, which prove the digest of the state.
 pub type CheckpointCertificate = Certificate<CheckpointClaim>;
 
-/// Matching receipts of a quorum of replicas, which prove the result of an operation.
-pub type ReceiptCertificate = Certificate<ReceiptClaim>;
-
-/// Declares a `Claim` struct for each signed body, with all of the body's fields except its author,
-/// `by`. The claim's `Certificate` gets a getter for each field.
-macro_rules! claims {
-    ($($claim:ident for $body:ident { $($field:ident: $type:ident),* })*) => {$(
-        #[doc = concat!("A [`", stringify!($body), "`] without its author.")]
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
-        pub struct $claim {
-            $($field: $type),*
-        }
-
-        impl Claim for $claim {
-            type Body = $body;
-
-            fn body_of(self, by: ReplicaId) -> $body {
-                $body { $($field: self.$field,)* by }
-            }
-        }
-
-        impl Certificate<$claim> {$(
-            #[doc = concat!("The certified [`", stringify!($body), "::", stringify!($field), "`].")]
-            pub fn $field(&self) -> $type {
-                self.claim.$field
-            }
-        )*}
-    )*};
+/// A [`Commit`] without its author.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+pub struct CommitClaim {
+    view: View,
+    seq: Seq,
+    digest: Digest,
 }
 
-claims! {
-    CommitClaim for Commit { view: View, seq: Seq, digest: Digest }
-    CheckpointClaim for Checkpoint { seq: Seq, digest: Digest }
-    ReceiptClaim for ReceiptBody {
-        client: ClientId, names: ClientNames, number: RequestNumber, seq: Seq, time: Timestamp,
-        operation: Digest, result: Digest
+impl Claim for CommitClaim {
+    type Body = Commit;
+
+    fn body_of(self, by: ReplicaId) -> Commit {
+        Commit { view: self.view, seq: self.seq, digest: self.digest, by }
+    }
+
+    fn author_of(body: &Commit) -> ReplicaId {
+        body.by
+    }
+}
+
+/// A [`Checkpoint`] without its author.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+pub struct CheckpointClaim {
+    seq: Seq,
+    digest: Digest,
+}
+
+impl Claim for CheckpointClaim {
+    type Body = Checkpoint;
+
+    fn body_of(self, by: ReplicaId) -> Checkpoint {
+        Checkpoint { seq: self.seq, digest: self.digest, by }
+    }
+
+    fn author_of(body: &Checkpoint) -> ReplicaId {
+        body.by
+    }
+
+    /// A single replica whose state has diverged may sign a wrong digest. But if a quorum certifies
+    /// another final state for the epoch than the proven one, the former members are forging
+    /// history (EP-9).
+    fn check(self, epoch: &EpochContext) -> Result<(), MessageError> {
+        let agrees = |(seq, digest)| seq != self.seq || digest == self.digest;
+        ensure(epoch.proven_end.is_none_or(agrees), MessageError::ContradictsProvenEnd)
     }
 }
 
@@ -130,12 +145,12 @@ impl PreparedCertificate {
             .map(|vote| Endorsement { by: vote.body.by, signature: vote.signature });
         let prepares = members(matching, committee.quorum() - 1)?;
         let proposal = Signed::clone(proposal);
-        Some(Verified::new(PreparedCertificate { proposal, prepares }))
+        Some(Verified(PreparedCertificate { proposal, prepares }))
     }
 
     /// The reverse of [`PreparedCertificate::signatures`]. Like a decoded certificate, the result
     /// is not verified. None without a signature of the primary.
-    pub(super) fn from_signatures(
+    pub fn from_signatures(
         proposal: PrePrepare,
         mut signatures: Vec<Endorsement>,
     ) -> Option<PreparedCertificate> {
@@ -149,6 +164,7 @@ impl PreparedCertificate {
         self.proposal.body.view
     }
 
+    /// The sequence number of the batch.
     pub fn seq(&self) -> Seq {
         self.proposal.body.seq
     }
@@ -175,7 +191,7 @@ impl PreparedCertificate {
     }
 
     /// The signature of the pre-prepare, and those of the prepares.
-    pub(super) fn signatures(&self) -> impl Iterator<Item = Endorsement> {
+    pub fn signatures(&self) -> impl Iterator<Item = Endorsement> {
         let primary = Endorsement { by: self.proposal.body.by, signature: self.proposal.signature };
         std::iter::once(primary).chain(self.prepares.iter().copied())
     }
@@ -188,7 +204,7 @@ impl PreparedCertificate {
 
 impl<C: Claim> Certificate<C> {
     /// Builds a certificate from the bodies that match the claim. None if there are too few.
-    fn from_matching<'a>(
+    pub fn from_matching<'a>(
         committee: Committee,
         claim: C,
         signed: impl IntoIterator<Item = &'a Verified<Signed<C::Body>>>,
@@ -197,12 +213,17 @@ impl<C: Claim> Certificate<C> {
         C::Body: 'a,
     {
         let matching = signed.into_iter().filter_map(|signed| {
-            let Author::Replica(by) = signed.body.author() else { return None };
+            let by = C::author_of(&signed.body);
             let endorsement = Endorsement { by, signature: signed.signature };
             (signed.body == claim.body_of(by)).then_some(endorsement)
         });
         let endorsements = members(matching, committee.quorum())?;
-        Some(Verified::new(Certificate { claim, endorsements }))
+        Some(Verified(Certificate { claim, endorsements }))
+    }
+
+    /// What all members have signed.
+    pub fn claim(&self) -> C {
+        self.claim
     }
 
     /// The signatures, in ascending order of replicas.
@@ -232,6 +253,21 @@ impl CommitCertificate {
     ) -> Option<Verified<Self>> {
         Self::from_matching(committee, CommitClaim { view, seq, digest }, commits)
     }
+
+    /// The view in which the batch was decided.
+    pub fn view(&self) -> View {
+        self.claim.view
+    }
+
+    /// The sequence number of the batch.
+    pub fn seq(&self) -> Seq {
+        self.claim.seq
+    }
+
+    /// The digest of the batch.
+    pub fn digest(&self) -> Digest {
+        self.claim.digest
+    }
 }
 
 impl CheckpointCertificate {
@@ -244,17 +280,14 @@ impl CheckpointCertificate {
     ) -> Option<Verified<Self>> {
         Self::from_matching(committee, CheckpointClaim { seq, digest }, votes)
     }
-}
 
-impl ReceiptCertificate {
-    /// Builds a certificate from the receipts that match `expected`. None if there are too few.
-    pub fn new<'a>(
-        committee: Committee,
-        expected: &ReceiptBody,
-        receipts: impl IntoIterator<Item = &'a Verified<Signed<ReceiptBody>>>,
-    ) -> Option<Verified<Self>> {
-        let ReceiptBody { client, names, number, seq, time, operation, result, by: _ } = *expected;
-        let claim = ReceiptClaim { client, names, number, seq, time, operation, result };
-        Self::from_matching(committee, claim, receipts)
+    /// The last executed sequence number.
+    pub fn seq(&self) -> Seq {
+        self.claim.seq
+    }
+
+    /// The digest of the state.
+    pub fn digest(&self) -> Digest {
+        self.claim.digest
     }
 }

@@ -14,8 +14,7 @@
 //! | 7 | | | | the null batch |
 //! | 8 | | | `D` in view 1 | `D` |
 
-use super::batch::NULL;
-use super::bodies::ViewChange;
+use crate::{NULL, ViewChange};
 use quorate_core::types::{Digest, Seq, View};
 use std::collections::BTreeMap;
 
