@@ -47,8 +47,8 @@ fn require_amendable(
         return Err(PolicyRefusal::NotAmendable(key.clone()));
     }
 
-    // The holder must not be able to block the proposal. So it does not matter what it has done to
-    // the key meanwhile, even if it has deleted it.
+    // The holder must not be able to block the proposal, so we check only who holds the key. The
+    // amendment applies even if the holder has changed or deleted the key meanwhile.
     let Some(record) = history::latest(snapshot, key) else { return Ok(()) };
     let writer = snapshot.client(record.owner);
     let current = writer.map(|(client, _)| client.owner).unwrap_or_default();

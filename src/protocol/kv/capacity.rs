@@ -7,13 +7,13 @@ pub use super::usage::LEASE_BYTES;
 use crate::LeaseId;
 use quorate_state::Work;
 
-/// The bytes that a current key counts against `data_bytes` and its writer's quota. A lease has
-/// another entry for it.
+/// The bytes that a current key counts against `data_bytes` and its writer's quota. A key with a
+/// lease counts more, because the lease lists the key in a second entry.
 pub fn stored_bytes(key: &[u8], value_bytes: usize, lease: LeaseId) -> u64 {
     data_bytes(key, value_bytes) + if lease == LeaseId::NONE { 0 } else { data_bytes(key, 0) }
 }
 
-/// The weight of the keys of one lease.
+/// An upper bound on the work of deleting the keys of one lease when the lease expires.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaseWeight(u64);
 

@@ -190,7 +190,8 @@ impl<'a> Evaluation<'a> {
         (stored.saturating_add_signed(removed_since + own.sum::<i64>()), next)
     }
 
-    /// Whether a read of the history ends its page here, to stay clear of the cap.
+    /// Whether a read at an earlier revision should end its page before this key, so that it stays
+    /// below the cap on work. It never ends at the first key, or the client would make no progress.
     fn must_pause_at(&self, key: &[u8], range: &Range) -> bool {
         self.snapshot.is_half_spent() && !range.is_whole() && *key != *range.keys.from
     }
@@ -405,8 +406,8 @@ impl<'a> Evaluation<'a> {
         self.changes
     }
 
-    /// The changes, if the policies allow them and there is room for them. A client that only
-    /// deletes needs none.
+    /// Returns the changes, if the policies allow them and the store and the quotas have room for
+    /// them. An operation that only deletes needs no room.
     pub(super) fn finish(
         self,
         summary: &StoreSummary,

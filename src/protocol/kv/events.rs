@@ -89,8 +89,8 @@ fn page(
     Ok((events, end))
 }
 
-/// The first revision after the known one that changes a watched key. If that is beyond the end,
-/// may be none.
+/// The first revision after `watch.after` that changes a watched key. If that revision is beyond
+/// `end`, the result may be `None`.
 ///
 /// Two searches take turns, and either gives the result. One scans the history up to the first
 /// match, which is short for a busy watch. The other visits all later changes of the watched keys:

@@ -6,7 +6,7 @@
 //! | `01 key` | the [`KeyRecord`] of a key |
 //! | `02 key 0000 revision(8)` | the record that a change at this revision replaced or deleted |
 //! | `03 revision(8) index(4) kind(1) key` | a [`Change`]; for a deletion, the client that made it; then at index 0, the [`Circumstances`] |
-//! | `04`, `05`, `08` | leases: see `lease` |
+//! | `04`, `05` | leases: see `lease` |
 //! | `06`, `0c` | the space that clients and parties use: see `usage` |
 //! | `07` | the [`Marks`] of the history |
 //! | `09`, `0a`, `0b` | change requests: see `consent` |
@@ -14,8 +14,8 @@
 //! | `0f`, `10` | the changes that stay on record for ever: see `consent::permanent` |
 //!
 //! Numbers in keys are big-endian. Among the replaced records, each zero byte of a key is followed
-//! by `ff`. So they are in the order of their keys, and then of their revisions: a key at a
-//! revision is the first record that was replaced later, or else the current one.
+//! by `ff`, so that these records sort by key and then by revision. To read a key at a revision, we
+//! take its first record that was replaced after that revision, or else its current record.
 
 use super::evaluate::Changes;
 use super::operation::Event;
@@ -48,8 +48,9 @@ const MIN_REMOVED: usize = 16;
 /// How far a revision may be in the future for a read to wait for it.
 const MAX_AWAITED_REVISIONS: u64 = 1_000;
 
-/// Revisions that divide the history. A mark follows whenever a quarter of its maximum size was
-/// added. It wakes idle watches, which then advance before the history that they need is deleted.
+/// The last two revisions at which the history had grown by another quarter of its maximum size.
+/// Every idle watch waits for a write to this entry, so it wakes up and advances before the history
+/// that it needs is deleted.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
 struct Marks {
     earlier: u64,
@@ -200,8 +201,8 @@ pub(super) fn at<'a>(
     })
 }
 
-/// The first batch with a change after a revision. The stamps in the tree lead to all entries
-/// written since.
+/// The batch that made the first change after a revision. The tree stamps each entry with the batch
+/// that wrote it, so the caller can use the result to find all entries written since.
 pub(super) fn first_batch_after(snapshot: &RawSnapshot<'_>, revision: u64) -> Option<Seq> {
     let (entry, _) = snapshot.range(&changes_range(revision, u64::MAX)).next()?;
     snapshot.written_at(entry)
@@ -293,14 +294,14 @@ pub(super) fn changed_in<'v, 'a>(
     merge(present, replaced_after(snapshot, keys, revision, since), revision)
 }
 
-/// The keys of the service's data of which one is written when the store reaches a revision, or is
-/// raised past it.
+/// The entries that a read can wait on until the store has a revision. Reaching the revision writes
+/// its changes, and raising the store past the revision writes the [`Marks`].
 fn changes_of(revision: u64) -> Vec<KeyRange> {
     vec![KeyRange::prefix(key_in(CHANGES, &[&revision.to_be_bytes()])), KeyRange::single([MARKS])]
 }
 
-/// The keys of the service's data that are written with a revision, if a read must wait for it.
-/// Replicas that lag a little answer a read at the latest revision like the others.
+/// If a read asks for a revision that we have almost reached, returns the entries to wait on. By
+/// waiting, a replica that lags a little gives the same answer as the others.
 pub(super) fn awaited_revision(snapshot: &RawSnapshot<'_>, revision: u64) -> Option<Vec<KeyRange>> {
     if revision == 0 {
         return None;
@@ -347,8 +348,8 @@ impl<'a> Change<'a> {
 
 /// When and how the changes of a revision were made (HI-2).
 ///
-/// They are stored with its first change. An entry of their own would make each put write, hash and
-/// save one more.
+/// The circumstances are stored with the revision's first change, because a separate entry would be
+/// one more for each put to write, hash and save.
 #[derive(Decode)]
 pub(super) struct Circumstances {
     pub(super) time: Timestamp,
@@ -358,8 +359,8 @@ pub(super) struct Circumstances {
 impl Circumstances {
     const BYTES: usize = 12;
 
-    /// None before the switch to version 4. Each write needs this, so it spares the buffer of
-    /// [`wire::encode`].
+    /// Returns `None` before the switch to protocol version 4. Every write calls this, so we encode
+    /// by hand to avoid the buffer of [`wire::encode`].
     fn encoded(context: &RawContext, authority: Authority) -> Option<Blob> {
         let time = context.time.0.to_le_bytes();
         let variant = (authority as u32).to_le_bytes();
@@ -505,11 +506,11 @@ pub(super) fn save(data: &mut RawData<'_>, before: &StoreSummary, summary: &Stor
     }
 }
 
-/// Removes the oldest changes that are not needed any more: more bytes than the operation has
-/// added. While the history is too large, it gives up the oldest revisions.
+/// Removes the oldest changes that are no longer needed, aiming to free twice the bytes that the
+/// operation has added. While the history is too large, this also compacts its oldest revisions.
 ///
-/// It pauses at half the cap, unless the operation would then leave the history larger, and a
-/// quarter above its limit.
+/// The removal stops once it has used half the cap on work. It continues, however, while the
+/// history is both larger than before the operation and more than a quarter above its limit.
 pub(super) fn remove_old_changes(
     data: &mut RawData<'_>,
     before: &StoreSummary,

@@ -1,7 +1,7 @@
 //! Recounts the sums and indexes that the store keeps incrementally.
 //!
-//! All replicas make the same mistake in them, so their digests agree. The mistake shows only when
-//! a quota or a limit is reached, or when a lease expires.
+//! A bug in this bookkeeping affects all replicas alike, so comparing their digests cannot reveal
+//! it. It would show only when a quota or a limit is reached, or when a lease expires.
 
 use crate::consent::permanent;
 use crate::records::StoreSummary;

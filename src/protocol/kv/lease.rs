@@ -27,12 +27,12 @@ const KEYS: u8 = 0x05;
 /// The shortest time to live.
 pub const MIN_TTL: Span = Span::seconds(2);
 
-/// The lowest cap on the work of a lease's expiry. It allows 1,000 keys of 100 bytes on the deepest
-/// possible paths.
+/// The maximum weight of a lease for a client with the lowest cap. A lease's weight bounds the work
+/// of its expiry. This allows 1,000 keys of 100 bytes on the deepest possible paths of the tree.
 const LIMITED_WEIGHT: Work = CAP.times(5);
 
-/// The highest cap. The keys of such a lease fit into a result of the default size, which its
-/// revocation returns.
+/// The maximum weight of a lease for any client. Revoking a lease returns its keys, and up to this
+/// weight they fit into a result of the default size.
 const MAX_WEIGHT: Work = CAP.times(60);
 
 /// The weight of a lease without keys. It covers the entries and branches that an expiry changes
@@ -43,8 +43,8 @@ pub(super) const EMPTY_WEIGHT: Work = Work(200_000);
 /// revision after it, and its owner's usage.
 const KEY_WEIGHT: Work = Work(42_000);
 
-/// The weight of a value's byte. It counts only twice, but values alone must not take more than one
-/// [`CAP`].
+/// The weight of one byte of a value. The expiry counts each byte only twice, but we weigh it more
+/// so that the values of a lease alone cannot take more than one [`CAP`].
 const VALUE_BYTE_WEIGHT: Work = Work(10);
 
 /// A lease, as encoded in the state.
@@ -52,7 +52,7 @@ const VALUE_BYTE_WEIGHT: Work = Work(10);
 struct Lease {
     /// The client that was granted the lease.
     client: ClientId,
-    /// Whether clients with all rights share it: the client had them, too.
+    /// Whether `client` had all rights. If so, other clients with all rights may use the lease too.
     is_shared: bool,
     /// How long the lease lives after each renewal.
     ttl: Span,
@@ -64,10 +64,11 @@ struct Lease {
 
 /// An upper bound on the work of deleting a key when its lease expires (WK-1).
 ///
-/// Keys can become deeper after they were attached, but each nibble has at most one branch. The
-/// expiry walks to the key among the current and the replaced records, where each branch may be
-/// stale. There, a zero byte has a third branch. The expiry also walks to the key among those of
-/// the lease, which have fewer branches than keys.
+/// A key can move deeper into the tree after it was attached, so we assume the worst case of one
+/// branch for each nibble. The expiry walks to the key in three places. Among the current and among
+/// the replaced records, each branch may be stale (not yet changed in this batch), which costs
+/// more. Among the replaced records, a zero byte is escaped and so adds a third branch. The third
+/// walk is among the keys of the lease, which have fewer branches than keys.
 pub(super) fn weight_of(key: &[u8], value_bytes: usize) -> Work {
     let of_nibble = BRANCH.times(3).plus(STALE_BRANCH.times(2));
     let of_key = of_nibble.times(2).plus(KEY_BYTE.times(8)).times(key.len() as u64);
@@ -115,8 +116,9 @@ fn require_visible(
 
 /// Requires a lease that the client may renew, and to which it may add keys.
 ///
-/// A client with few rights can take the number of a lease that has ended. Clients with all rights
-/// must not take that lease for their own: it could end at any time, with their keys.
+/// Once a lease has ended, a client with few rights can create another one with the same ID. A
+/// client with all rights must not mistake the new lease for its own, because the other client
+/// could end it at any time and so delete the attached keys.
 fn require_usable(
     snapshot: &RawSnapshot<'_>,
     lease: LeaseId,
@@ -217,7 +219,8 @@ fn require_limits(
     if is_limited && own >= LIMITED_LEASES {
         return Err(LimitError::ClientLeases { max: LIMITED_LEASES });
     }
-    // So a few limited clients cannot use up all leases.
+    // A limited client must leave as many leases free as it holds, so that a few such clients
+    // cannot use up all leases.
     let must_stay_free = if is_limited { own } else { 0 };
     if summary.leases.saturating_add(must_stay_free) >= max {
         return Err(LimitError::Leases { max });

@@ -18,8 +18,8 @@ pub const LIMITED_VALUE_BYTES: usize = 1 << 20;
 /// Maximum leases of a client without all rights.
 pub const LIMITED_LEASES: u64 = 10_000;
 
-/// The longest time to live for a client without all rights. Its leases outlast its revocation by
-/// that much.
+/// The longest time to live for a client without all rights. After such a client is revoked, its
+/// leases can live on for this long.
 pub const LIMITED_TTL: Span = Span::seconds(24 * 3_600);
 
 /// The longest time to live, as in etcd.

@@ -366,8 +366,8 @@ pub enum KvOutcome {
     Events {
         /// The changes in order.
         events: List<Event>,
-        /// There are no other changes up to this revision. Later events belong to the next one,
-        /// which may have more of them.
+        /// The events are complete up to this revision. Any later events in the list belong to the
+        /// next revision, and may be only some of its events.
         through: u64,
     },
     /// The size of the store.
@@ -533,7 +533,8 @@ impl Range {
         Range { keys, revision, limit, content, counts_all: false, filter: None, sort: None }
     }
 
-    /// Whether only its own limit may cut the range, because it is sorted or counted as a whole.
+    /// Whether the range is sorted or counted as a whole, so that the store must not split it into
+    /// pages. Only the range's own `limit` may cut it short.
     pub(super) fn is_whole(&self) -> bool {
         self.sort.is_some() || self.counts_all
     }
@@ -707,14 +708,16 @@ impl KvOperation {
         for action in self.actions() {
             let (keys, is_written, is_read) = match action {
                 Action::Range(range) => (range.keys.clone(), false, true),
-                // To keep a value, a put must know that the key exists.
+                // A put that keeps the value or the lease fails if the key is missing. That reveals
+                // whether the key exists, so it counts as a read.
                 Action::Put(put) => {
                     let is_read =
                         put.returns_previous || put.value.is_none() || put.lease.is_none();
                     (KeyRange::single(&put.key), true, is_read)
                 }
-                // A range or a transaction can exceed a limit. That refusal has no effect, but
-                // shows whether the keys exist (CM-4).
+                // Deleting a range, or deleting within a transaction, can be refused for exceeding
+                // a limit. That reveals whether the keys exist without changing them, so it counts
+                // as a read (CM-4).
                 Action::Delete(delete) => {
                     let is_plain = delete.keys.is_single() && matches!(self, KvOperation::Do(_));
                     (delete.keys.clone(), true, delete.returns_previous || !is_plain)
@@ -820,10 +823,10 @@ struct Change {
     is_written: bool,
 }
 
-/// Which lists of actions can be executed in the same transaction. Each block has two lists, of
-/// which only one is.
+/// Which lists of actions can run in the same execution of a transaction. Each block has two lists,
+/// `then` and `otherwise`, and only one of them runs.
 ///
-/// For each list, one bit for each other one.
+/// Element `i` has bit `j` set if the lists `i` and `j` can both run.
 struct Lists(Vec<u128>);
 
 const _: () = assert!(2 * MAX_BLOCKS <= u128::BITS as usize, "each list has a bit");
@@ -891,8 +894,8 @@ fn check_blocks(blocks: &[Block]) -> Result<(), KvRefusal> {
 
 /// Requires that no transaction writes a key that it also writes or deletes elsewhere.
 ///
-/// Visits the borders of all changes in the order of keys, because a transaction can have very many
-/// pairs of changes.
+/// Comparing every pair of changes would be too slow. Instead, we sweep over the written keys and
+/// the ends of the deleted ranges, in the order of keys.
 fn require_single_changes(lists: &Lists, changes: &[Change]) -> Result<(), KvRefusal> {
     #[derive(PartialEq, Eq, PartialOrd, Ord)]
     enum Border {

@@ -23,7 +23,7 @@ pub struct StoreSummary {
     pub history_bytes: u64,
     /// The number of leases.
     pub leases: u64,
-    /// Bytes added to the history since the last of its marks.
+    /// Bytes added to the history since idle watches were last woken: see `history::Marks`.
     pub(super) unmarked_bytes: u64,
 }
 
@@ -74,7 +74,8 @@ impl StoreSummary {
     }
 }
 
-/// A key's value and history. In the state, its fields have fixed places, and the value follows.
+/// A key's value and its metadata. In the state, the metadata is a head of fixed size, and the
+/// value follows it.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyRecord<'a> {
     /// The revision at which the key was created.
@@ -90,7 +91,8 @@ pub struct KeyRecord<'a> {
     pub value: StoredValue<'a>,
 }
 
-/// Bytes of a record before its value. With these, the tree need not hash a large value again.
+/// Bytes of a record before its value. The tree hashes a head of exactly this size apart from the
+/// rest, so it can reuse the digest that is already known for a large value (ID-8).
 const RECORD_BYTES: usize = quorate_state::tree::VALUE_HEAD_BYTES;
 
 impl<'a> KeyRecord<'a> {
@@ -104,13 +106,14 @@ impl<'a> KeyRecord<'a> {
         value: StoredValue::uncounted(&[]),
     };
 
-    /// Decodes a record that was counted when it was written or replaced.
+    /// Decodes a record that the current operation has written or replaced. Its bytes were charged
+    /// to the operation's work then, so reading them through the result is not charged again.
     pub(super) fn from_value(value: &'a TreeValue) -> KeyRecord<'a> {
         KeyRecord::of(StoredValue::uncounted_value(value))
     }
 
-    /// Decodes a record of the state. A damaged one is read as some other record: the replica must
-    /// notice the damage at the next checkpoint, and not stop before.
+    /// Decodes a record of the state. A damaged record yields wrong fields instead of a panic,
+    /// because the replica must keep running until the next checkpoint reveals the damage.
     pub(super) fn of(stored: StoredValue<'a>) -> KeyRecord<'a> {
         let (head, value) = stored.read_head();
         let head = head.unwrap_or(&[0; RECORD_BYTES]);
@@ -138,7 +141,7 @@ impl<'a> KeyRecord<'a> {
         TreeValue::with_head(head, &self.value.read())
     }
 
-    /// The record with its key.
+    /// Converts the record into the item that clients see. Leaves the value out unless `has_value`.
     pub(super) fn item(&self, key: &[u8], has_value: bool) -> Item {
         let value = if has_value { self.value.read()[..].into() } else { Blob::default() };
         let KeyRecord { created, modified, version, lease, owner, .. } = *self;

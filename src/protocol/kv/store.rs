@@ -197,15 +197,16 @@ fn query(
     outcome.map(|outcome| (0, outcome))
 }
 
-/// Executes an operation. A refused one only removes history that is not needed any more.
+/// Executes an operation, and then removes some old history, even if the operation was refused.
 fn apply(operation: &KvOperation, context: &RawContext, data: &mut RawData<'_>) -> KvResult {
     let before = StoreSummary::of(&data.snapshot());
     let mut summary = before;
     let outcome = execute(operation, &mut summary, context, data);
-    // A rollback would restore old changes as written by this batch, and watches rely on their
-    // original batch.
+    // From here on, exceeding the cap on work must not roll the operation back. A rollback would
+    // stamp the old changes that it restores with this batch, but watches rely on the batch that
+    // originally wrote them.
     data.lift_cap();
-    // Others may have made these changes. So this client does not pay for their removal.
+    // Other clients may have made the old changes, so this client does not pay for their removal.
     data.upkeep(|data| history::remove_old_changes(data, &before, &mut summary, context));
     history::save(data, &before, &summary);
     let done = |outcome| KvResult::Done { revision: summary.revision, outcome };

@@ -28,8 +28,8 @@ pub(super) struct Usage {
     /// The bytes of the keys that it wrote last.
     pub(super) bytes: u64,
     pub(super) leases: u64,
-    /// Whose quota these bytes count against. It follows a change of the client's rights with its
-    /// next write.
+    /// The party whose quota these bytes count against. If the client's rights change, this field
+    /// is updated at the client's next write.
     party: Option<Owner>,
 }
 
@@ -97,7 +97,8 @@ pub(super) fn require_room(
     Ok(())
 }
 
-/// Changes the bytes of a client. `writer` is the operation that writes keys, if it is one.
+/// Adds `bytes`, which may be negative, to the usage of a client and of its party. `writer` is the
+/// context of the operation that changed the keys, or `None` if a lease has ended.
 pub(super) fn add_bytes(
     data: &mut RawData<'_>,
     client: ClientId,

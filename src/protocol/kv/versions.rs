@@ -19,7 +19,8 @@ use quorate_state::versions::{self, KEY_HISTORY};
 /// The version that an operation must be marked with.
 type Mark = Option<u16>;
 
-/// What version 3 has. It orders before every mark, so that `max` finds the latest part.
+/// The mark of everything that version 3 already has. `None` sorts before every version, so `max`
+/// over the parts of an operation finds the newest version that the operation needs.
 const UNMARKED: Mark = None;
 
 impl KvOperation {

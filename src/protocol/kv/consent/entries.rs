@@ -23,7 +23,7 @@ const LAST_NUMBER: u8 = 0x0b;
 #[derive(Clone, Encode, Decode)]
 pub(super) struct Header {
     pub(super) request: ChangeRequest,
-    /// Short hashes of its keys. A collision can only make a request stale.
+    /// Short hashes of the request's keys. At worst, a collision makes another request stale.
     keys: List<[u8; 8]>,
 }
 
@@ -89,8 +89,8 @@ pub(super) fn remove(data: &mut RawData<'_>, number: u64) {
     data.remove(&key_of(EDITS, number));
 }
 
-/// Drops all requests, for a restore. Numbers continue above the new revision, so that none of
-/// those that the old cluster gave out later means another request (RS-3).
+/// Drops all requests, for a restore. The old cluster may have given out further numbers after the
+/// backup, so we continue above the new revision to avoid reusing them (RS-3).
 pub(crate) fn clear(data: &mut RawData<'_>, revision: u64) {
     let snapshot = data.snapshot();
     let numbers = Vec::from_iter(headers_after(&snapshot, 0).map(|header| header.request.number));

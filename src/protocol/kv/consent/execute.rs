@@ -116,7 +116,8 @@ impl<'a> Requests<'a> {
 
     /// Drops the lapsed consents of a stored request, and closes it if it is superseded (PO-4).
     ///
-    /// Stamps and the numbers of changes only grow, so neither ever comes back.
+    /// The result need not be stored. We compare the batch that last changed a client, and the
+    /// number of the change that set the policy. Both only grow, so a lapse is never undone.
     fn refresh(&mut self, mut header: Header) -> Header {
         let request = &mut header.request;
         if let RequestStatus::Executed(_) = request.status {
@@ -205,8 +206,8 @@ impl<'a> Requests<'a> {
         Ok(Edit { replaces: Some(modified), ..edit.clone() })
     }
 
-    /// The request to drop for a new one (PO-5). A party displaces only its own, unless those of
-    /// removed parties fill the store.
+    /// Chooses a closed request to drop, if a new one needs the room (PO-5). A party displaces only
+    /// its own requests, unless those of removed parties have filled the store.
     fn make_room(&mut self, party: &Name) -> Result<Option<u64>, PolicyError> {
         let mut kept = Vec::from_iter(entries::headers_after(self.snapshot, 0));
         let is_own = |header: &Header| header.request.proposer == *party;

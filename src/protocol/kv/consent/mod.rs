@@ -194,8 +194,8 @@ impl ConsentOperation {
         if let ConsentOperation::Propose(edits) = self { edits } else { &[] }
     }
 
-    /// Checks the rules that do not depend on the state. Every client can write edits that pass
-    /// them.
+    /// Checks the rules that do not depend on the state. The limits are low enough that any client
+    /// may write the edits, so it does not matter which client gives the last consent.
     pub(super) fn check(&self) -> Result<(), KvRefusal> {
         let ConsentOperation::Propose(edits) = self else { return Ok(()) };
         let bytes =

@@ -53,7 +53,7 @@ impl PermanentEntry {
         Self::decode(snapshot, value)
     }
 
-    /// The bytes that it counts, under this key of the state.
+    /// The bytes that this entry counts against the limits, when it is stored under `entry_key`.
     ///
     /// A deletion is never refused, so it must count nothing. Otherwise a few parties could fill the
     /// store by deleting, or use up the quota of whoever removes their junk. The entry that creates
@@ -149,8 +149,9 @@ impl NewEntries {
         let owner = Owner::Party(self.proposer.clone());
         require_within(usage::party_bytes(snapshot, &owner), space.party)?;
 
-        // The quotas of `f` parties can add up to the whole store: by default, from 13 parties on.
-        // The others could delete keys, but not entries. So entries get at most an equal share.
+        // The quotas of `f` faulty parties can add up to the whole store, by default from 13
+        // parties on. The other parties could free space by deleting keys, but nobody can delete
+        // permanent entries. So each party's entries get at most an equal share of the store.
         let parties = snapshot.parties().map_or(0, |parties| parties.len() as u64);
         let share = space.data / parties.max(1);
         require_within(bytes_of_party(snapshot, &self.proposer), share)

@@ -96,8 +96,9 @@ struct KeyReader<'a> {
 
 impl<'a> KeyReader<'a> {
     fn new(snapshot: &'a RawSnapshot<'a>, summary: &StoreSummary, key: &'a [u8]) -> KeyReader<'a> {
-        // A cluster that was restored in version 3 has noted only the revision of its switch. But a
-        // restore compacts everything, so what is not compacted is later (HI-5).
+        // A cluster that was restored in version 3 has recorded only the revision of its later
+        // switch to version 4, which may be too high. A restore compacts the whole history, so any
+        // revision that is not compacted must be from after the restore (HI-5).
         let restored_before = snapshot.restored_before().unwrap_or(0).min(summary.first);
         let compacted = summary.first.saturating_sub(1);
         KeyReader { snapshot, clients: Clients::new(snapshot), key, compacted, restored_before }
@@ -121,7 +122,8 @@ impl<'a> KeyReader<'a> {
 
     /// The revisions up to `until` that may have changed the key after this change.
     fn gap_after(&self, found: &Found<'_>, until: u64) -> Option<HistoryLine> {
-        // The store keeps a record only as long as it knows the change that has replaced it.
+        // If the store still has the record, it also has the change that replaced the record, so no
+        // change in between can be missing.
         if found.record.is_some() {
             return None;
         }
@@ -150,7 +152,8 @@ impl<'a> KeyReader<'a> {
     }
 
     fn describe_permanent(&mut self, entry: PermanentEntry) -> RecordedChange {
-        // A restore can give the client to another party (RS-5).
+        // We take the party from the entry, because a restore may have given the client to another
+        // party since (RS-5).
         let party = entry.parties.last().cloned();
         RecordedChange {
             revision: entry.revision,
@@ -179,7 +182,8 @@ impl<'a> KeyReader<'a> {
             (Some(Authority::Lease), Some(_)) => ChangeCause::Revocation,
             (Some(Authority::Program), _) => ChangeCause::Program,
             (Some(Authority::Amendment), _) => ChangeCause::Amendment,
-            // With the consent of another party, it would have a permanent entry.
+            // A change with several consents has a permanent entry and does not get here. So only
+            // the author's own party has consented.
             (Some(Authority::Consent), author) => ChangeCause::Consent(
                 author.iter().filter_map(|author| author.party.clone()).collect(),
             ),
@@ -194,7 +198,8 @@ impl<'a> KeyReader<'a> {
         }
     }
 
-    /// A revision may delete a million keys, but all for the same client. So we need not find ours.
+    /// The client that deleted our key at this revision. All deletions of a revision are by the
+    /// same client, so we take the first instead of searching up to a million for our key.
     fn deleter(&self, revision: u64) -> Option<ClientId> {
         let mut changes = history::changes_at(self.snapshot, revision);
         changes.find(|change| change.kind == Kind::Deletion)?.deleter()
