@@ -134,7 +134,8 @@ pub enum StorageError {
     /// waiting are dropped, and the replica must fetch another one.
     #[error("a value of the state does not match its digest")]
     WrongValue,
-    /// The state database cannot be read. That is reported only if it happens during a repair.
+    /// The state database cannot be read. This normally starts a repair, so callers see the error
+    /// only if the repair fails in the same way.
     #[error(
         "{} cannot be read: {why}; the disk may be failing: check it, then start the node again",
         path.display()

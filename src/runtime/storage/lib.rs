@@ -159,7 +159,7 @@ pub struct Found {
 
 /// An open data directory of a replica.
 pub struct Storage {
-    /// It uses the other parts, so it stops first.
+    /// The scrubber uses the other fields, so it is declared first in order to be dropped first.
     scrubber: Scrubber,
     has_begun_checks: bool,
     log: Log,
@@ -191,7 +191,7 @@ impl Storage {
         if directory.exists() && !directory.is_dir() {
             return Err(StorageError::NotADirectory { path: directory.to_owned() });
         }
-        // Taking the lock already writes to the directory.
+        // We check the version first, because taking the lock already writes to the directory.
         require_version(directory)?;
         ensure_directory(&OsFileSystem, directory)?;
         lock::require_private(directory)?;
@@ -279,8 +279,8 @@ impl Storage {
     /// Lets repairs proceed. Call this between steps. The first call begins the checks in the
     /// background, which would otherwise slow down the start.
     ///
-    /// Returns a checkpoint if a repair of the log waits for the next sync. It is complete after a
-    /// compaction with a saved state at or above that checkpoint (ST-13).
+    /// Returns a checkpoint if a repair of the log was queued for the next sync. The repair is
+    /// complete after a compaction with a saved state at or above that checkpoint (ST-13).
     pub fn poll_repair(&mut self) -> Result<Option<Seq>, StorageError> {
         if !std::mem::replace(&mut self.has_begun_checks, true) {
             self.state_writer.queue().push(Job::Repair);
@@ -470,7 +470,8 @@ fn ensure_directory(files: &dyn FileSystem, directory: &Path) -> Result<(), Stor
     };
     files.sync_directory(parent).map_err(|error| {
         if is_new && !cannot_sync(&error) {
-            // After a failed sync, a later one may succeed without storing the name.
+            // After a failed sync, a later one may succeed without storing the name. So we remove
+            // the directory, and the next attempt creates it again.
             drop(files.remove_directory(directory));
         }
         StorageError::fatal("syncing", parent, error)

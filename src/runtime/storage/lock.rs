@@ -47,7 +47,8 @@ impl Lock {
             .open(&path)
             .or_full_or_fatal("opening", &path)?;
         require_locked(directory, &file, file.try_lock())?;
-        // For the error message of another process. The lock holds without it.
+        // We write our process ID only for the error message of another process. The lock holds
+        // even if this write fails.
         let _ = file.set_len(0).and_then(|()| file.rewind());
         let _ = writeln!(file, "{}", std::process::id());
         Ok(Lock { _file: file })

@@ -49,7 +49,8 @@ pub(crate) fn encode(magic: &[u8; 8], value: &impl Encode) -> Zeroizing<Vec<u8>>
     let copy_bytes =
         (head.len() + wire::size(value) + CHECKSUM_BYTES).next_multiple_of(BLOCK_BYTES);
 
-    // A buffer that grew would leave its earlier content behind.
+    // We allocate the full size at once, because a growing buffer would leave unerased copies of
+    // the voting keys in freed memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(2 * copy_bytes));
     bytes.extend_from_slice(&head);
     wire::encode_into(value, &mut bytes);

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 /// Minimum interval between attempts while the disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two attempts, the thread waits this many times as long as the last one took, which has
-/// read all states.
+/// An attempt on a full disk reads all states again, which can be slow. So the thread pauses for
+/// this many times as long as the last attempt took.
 const RETRY_FACTOR: u32 = 4;
 
 /// Reports that a state can be restored from disk, or an error.
@@ -119,7 +119,8 @@ impl StateWriter {
 
 impl Drop for StateWriter {
     fn drop(&mut self) {
-        // The cause may be a wrong value, which the next start must not load again (ST-14).
+        // The panic may come from a wrong value in the loaded state. This job checks the values, so
+        // that the next start does not load a wrong one again (ST-14).
         if std::thread::panicking() {
             self.queue.push(Job::Repair);
         }
@@ -142,8 +143,8 @@ fn count_states(jobs: &[Job]) -> usize {
 impl QueueState {
     fn add(&mut self, job: Job) {
         match &job {
-            // No vote relies on the queued states (SY-4). Writing them first would need room for
-            // all of them, which a disk that was just full may never get.
+            // A fetched state supersedes the queued ones, on which no vote relies (SY-4). Writing
+            // those first would need room for all, which a nearly full disk may never have.
             Job::Save(save) if save.is_fetched => self.jobs.retain(|job| !job.is_save()),
             Job::Save(_) => {}
             Job::Forget(_) => self.jobs.retain(|job| !matches!(job, Job::Forget(_))),
@@ -187,7 +188,8 @@ impl Queue {
         let mut state = self.state.lock();
         let later = mem::take(&mut state.jobs);
         for mut job in taken.into_iter().chain(later) {
-            // To delete the earlier states takes room, which the log frees only after this save.
+            // Saving a stable state also deletes the earlier ones, and even deleting takes room.
+            // The log frees room only after this save, so the retry leaves the earlier states.
             if let Job::Save(save) = &mut job {
                 save.is_stable = false;
             }

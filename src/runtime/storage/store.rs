@@ -64,7 +64,8 @@ fn open_file(
     Ok((Builder::new().set_cache_size(cache_bytes).create_with_backend(file)?, checksums))
 }
 
-/// What the file should hold. It changes only while this is locked.
+/// What the database file should hold. The file is written only while this lock is held, so the
+/// scrub never compares a block that is being written.
 #[derive(Debug)]
 pub(super) struct Checksums(Mutex<Known>);
 

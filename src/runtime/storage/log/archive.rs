@@ -127,7 +127,8 @@ impl Search<'_> {
         let start = Position { segment, offset: range.start };
         let stretches = self.found.add_frames(&self.segments.id, start, &bytes).stretches;
 
-        // We had to read the whole segment. Later responses need not.
+        // If this segment was known only from the manifest, we have just read all of it. We
+        // remember its stretches, so that later responses can read only the ones that they need.
         let mut state = self.segments.state.lock();
         let unread = state.layout.segments.get_mut(&segment).filter(|known| known.is_unread)?;
         let starts =
@@ -176,7 +177,8 @@ impl Found {
             Record::Decided(certificate, _) => {
                 self.decided.insert(certificate.seq(), certificate);
             }
-            // The next epoch signs its first checkpoint again. The earlier certificate stays.
+            // A new epoch certifies its first checkpoint a second time. We keep the certificate of
+            // the earlier epoch.
             Record::Stable(certificate) => {
                 self.checkpoints.entry(certificate.seq()).or_insert(certificate);
             }

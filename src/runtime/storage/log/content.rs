@@ -18,7 +18,7 @@ pub(crate) struct Content {
     /// The stable checkpoint of the last compaction.
     pub(super) below: Seq,
     pub(crate) saved: Seq,
-    /// The same records, but for the decided batches up to `below`.
+    /// The same as `records`, but without the decided batches up to `below`.
     pub(super) promises: Vec<Promise>,
     /// The number of the next frame.
     pub(super) frames: u64,
@@ -41,17 +41,18 @@ struct Logged {
 
 /// Collects the [`Content`] from the intact frames.
 ///
-/// The first ones may refer to batches in archived segments. A later compaction makes all
-/// such records obsolete, so we look for the batches only at the end.
+/// Records in the first frames may refer to batches in archived segments, which a start does not
+/// read. A later compaction makes all such records obsolete, so we resolve batches at the end.
 #[derive(Default)]
 pub(super) struct ContentBuilder {
     records: Vec<Logged>,
-    /// They outlive many compactions, which therefore must not visit them.
+    /// Decided batches outlive many compactions. They are kept apart from `records`, so that each
+    /// compaction does not have to visit them again.
     decided: BTreeMap<Seq, Logged>,
     earlier_prepared: Vec<Logged>,
     /// Records that count only if their compaction follows.
     head: Vec<Logged>,
-    /// Each with its frame.
+    /// Each batch, with the number of the frame that holds it.
     batches: BTreeMap<BatchId, (Batch, u64)>,
     /// The last compaction, and its frame.
     compaction: Option<(CompactionEntry, u64)>,
@@ -63,8 +64,9 @@ pub(super) struct ContentBuilder {
 impl ContentBuilder {
     /// Notes that frames are missing before the next one.
     ///
-    /// They may have had a compaction that makes our records obsolete, such as that of a new epoch.
-    /// So we keep only the decided batches, which have certificates.
+    /// The missing frames may have held a compaction that makes the records so far obsolete, such
+    /// as the one that begins an epoch. So we keep only the decided batches, which have
+    /// certificates.
     pub(super) fn add_break(&mut self) {
         self.records.clear();
         self.head.clear();
@@ -105,8 +107,9 @@ impl ContentBuilder {
     fn compact(&mut self, compaction: CompactionEntry) {
         let older = mem::take(&mut self.records).into_iter();
 
-        // Any further records are left from a repair that a crash has interrupted. If there are
-        // too few, the head began before a break, and only a later compaction can make up for that.
+        // The compaction's head is the last `head_records` records that we have collected. Any
+        // earlier ones are left from a repair that a crash interrupted. If there are too few, the
+        // head began before a break in the chain, and only a later compaction can make up for that.
         let left_over = self.head.len().saturating_sub(compaction.head_records as usize);
         for logged in mem::take(&mut self.head).into_iter().skip(left_over) {
             self.add_record(logged);

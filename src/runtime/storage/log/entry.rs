@@ -22,14 +22,14 @@ const IN_HEAD: u8 = 0x10;
 /// Bytes of an encoded [`BatchId`].
 const BATCH_ID_BYTES: usize = 8 + 32;
 
-/// A batch at a number. A segment is kept for its numbers, so a batch that is proposed for another
-/// one is stored again.
+/// Identifies a stored batch. The sequence numbers in a segment decide how long it is kept, so a
+/// batch that is proposed again under another number must be stored again.
 pub(super) type BatchId = (Seq, Digest);
 
 /// An entry whose batch has the type `B`. To decode a batch means to hash it, so that is left to
 /// those who need it.
 pub(super) enum Entry<B> {
-    /// A record without its batch, and which one that is.
+    /// A record without its batch, and the ID of that batch.
     Record(Record, Option<BatchId>),
     /// The same in the head of a compaction.
     InHead(Record, Option<BatchId>),
@@ -45,7 +45,8 @@ pub(super) struct CompactionEntry {
     pub(super) saved: Seq,
     pub(super) older: Older,
     pub(super) head_records: u64,
-    /// All promises are in this frame, and in so many before it (ST-11).
+    /// How many frames before this one the oldest promise is. A start can tolerate damage that lies
+    /// further back (ST-11).
     pub(super) promise_frames: u64,
 }
 
@@ -95,7 +96,8 @@ impl Numbers {
 }
 
 impl<B> Entry<B> {
-    /// A batch shares its frame with a record of the same number, so it need not count.
+    /// The sequence numbers in this entry. A batch reports none, because its frame always has a
+    /// record with the same number.
     pub(super) fn numbers(&self) -> Numbers {
         match self {
             Entry::Record(record, _) | Entry::InHead(record, _) => Numbers::of(record),

@@ -30,7 +30,8 @@ const FIELD_BYTES: usize = 24;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub(crate) struct LogId {
     pub(crate) owner: DiskOwner,
-    /// Tells it from other logs of the same replica. It never leaves the disk.
+    /// Distinguishes this log from other logs of the same replica. It is never sent anywhere, so
+    /// clients cannot forge the tag of a frame.
     pub(crate) random: [u8; 16],
 }
 
@@ -88,7 +89,7 @@ pub(super) fn find_all<'a>(
             let here = at;
             at += HEAD_BYTES;
 
-            // This spares us the hash for nearly all old bytes.
+            // Comparing the segment number first avoids the hash for nearly all leftover bytes.
             if bytes[here + 8] != segment[0] || bytes[here + 8..here + 16] != segment {
                 continue;
             }

@@ -1,8 +1,8 @@
 //! The thread that prepares, reuses and deletes segments (ST-9, LG-2).
 //!
-//! Two orders keep the log whole through any crash. A segment's name and then the manifest are on
-//! disk before the segment gets a frame. And the manifest on disk calls a segment archived before
-//! it is reused or deleted.
+//! Two ordering rules keep the log intact through any crash. First, a segment gets no frame until
+//! its file name, and then a manifest that lists it, are on disk. Second, a segment is not reused
+//! or deleted until the manifest on disk lists it as archived.
 
 use super::manifest::Manifest;
 use super::segments::{self, Segment, Segments, State};
@@ -130,7 +130,7 @@ impl Routine {
     fn tidy(&mut self) -> Result<(), StorageError> {
         self.restore_directory()?;
 
-        // The other steps need room.
+        // We free space first, because the steps below write to the disk.
         while self.is_short_of_room()? && self.delete_oldest()? {}
 
         let first_needed = self.segments.state.lock().layout.first_needed;
@@ -146,7 +146,8 @@ impl Routine {
         Ok(())
     }
 
-    /// If the whole log has vanished, this process has the last copy of its promises (ST-13).
+    /// Creates the log's directory again if it has vanished. This process then has the last copy of
+    /// the promises in memory, and a repair needs a place to write them (ST-13).
     fn restore_directory(&self) -> Result<(), StorageError> {
         let Segments { files, data, .. } = &*self.segments;
         let directory = data.join(super::DIRECTORY);
@@ -154,7 +155,8 @@ impl Routine {
             return Ok(());
         }
 
-        // A disk that was only unmounted would come back as an old copy with the same keys.
+        // If the lock file is gone too, the disk may only be unmounted. We must not write a second
+        // log then, because the first could come back as an old copy with the same voting keys.
         if !crate::exists(&**files, &data.join(crate::lock::LOCK))? {
             let why = "it was moved, unmounted or emptied while the replica ran".to_owned();
             return Err(StorageError::Missing { path: data.clone(), why });
@@ -190,7 +192,8 @@ impl Routine {
         let files = &*self.segments.files;
         let old_path = self.segments.path(number);
 
-        // One that has grown a lot would make the log exceed its size for ever.
+        // A segment that has grown a lot is deleted instead. Reusing it would keep the log above
+        // its size limit for ever.
         let has_usual_size =
             (self.segment_bytes..=2 * self.segment_bytes).contains(&oldest.file_bytes);
         if has_usual_size && !oldest.is_damaged && files.rename(&old_path, path).is_ok() {
@@ -243,7 +246,8 @@ impl Routine {
 pub(super) fn make_room(files: &dyn FileSystem, data: &Path) -> Result<(), StorageError> {
     let Some(manifest) = Manifest::read(files, data)? else { return Ok(()) };
 
-    // A crash must not bring back an earlier manifest, which needs these segments.
+    // The manifest that we have read may not be durable yet. We sync it first, because a crash
+    // could otherwise bring back an earlier manifest that needs the segments we delete.
     let directory = data.join(super::DIRECTORY);
     files.sync_directory(&directory).or_fatal("syncing", &directory)?;
     for number in segments::list(files, data)? {
@@ -272,7 +276,8 @@ pub(super) fn create_segment(
             file.write_at(offset, &zeros[..(end - offset) as usize])
                 .or_full_or_fatal("writing", path)?;
             if end == bytes || end.is_multiple_of(SYNC_BYTES) {
-                // We delete the file after a failure, so nothing relies on a second sync.
+                // Unlike other syncs, this one may be retried after a full disk. A failure deletes
+                // the file, so the next attempt writes all of it again.
                 file.sync().or_full_or_fatal("syncing", path)?;
             }
         }

@@ -4,7 +4,8 @@
 //! that it has signed, or the replica could contradict them. So this file names the log, and says
 //! how far that was synced. A start refuses a log that is missing, is another one, or ends earlier.
 //!
-//! The same position tells a lost end of the log from a frame that a crash has torn (ST-2).
+//! That position also lets a start distinguish a log that has lost synced frames from one whose
+//! last frame was torn by a crash (ST-2).
 //!
 //! | offset | content | written |
 //! | --- | --- | --- |
@@ -104,7 +105,8 @@ impl Written {
     }
 
     fn note_latest(&self) {
-        // A failure is harmless: an old position only detects less.
+        // We ignore a failed write. The file then has an older position, which detects less data
+        // loss but never refuses an intact log.
         let note = wire::encode(&(self.latest, tag_of(&self.bound.log, self.latest)));
         let _ = self.file.write_at(0, &note);
     }
@@ -144,7 +146,8 @@ impl KeyFile {
         let found = Zeroizing::new(found);
         let written = self.written.lock();
 
-        // The latest position changes while we read it. To write it again is simpler than to check.
+        // The latest position may change while we read the file, so we write it again instead of
+        // checking it.
         written.note_latest();
         let was_replaced = written.bound != expected;
         Ok(was_replaced || found.get(BLOCK_BYTES..) == Some(&expected.encode()))

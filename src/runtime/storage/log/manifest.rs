@@ -14,8 +14,8 @@ const MAGIC: &[u8; 8] = b"QUORMAN\0";
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub(crate) struct Manifest {
     pub(crate) id: LogId,
-    /// The segments before `first_needed`. It says what they hold, so a start need not read them.
-    /// Some may have been reused or deleted since.
+    /// The segments before `first_needed`, with the sequence numbers that each holds, so that a
+    /// start need not read them. Some may have been reused or deleted since.
     pub(super) archive: List<ArchivedSegment>,
     pub(crate) first_needed: u64,
     /// The last segment that may have frames.

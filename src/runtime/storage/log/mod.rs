@@ -78,7 +78,8 @@ pub const DIRECTORY: &str = "log";
 /// Records that nothing waits for are written once they have this many bytes.
 const MAX_DEFERRED_BYTES: usize = 1 << 20;
 
-/// A write that ends within a page makes the system read the rest of that page first.
+/// Writes are padded to a multiple of this size, because a write that ends within a page makes the
+/// system read the rest of that page first.
 const PAGE_BYTES: u64 = 4096;
 
 /// An open log.
@@ -104,7 +105,8 @@ pub struct Log {
     is_awaited: bool,
     /// The batches above the stable checkpoint that the log has already.
     batches: BTreeSet<BatchId>,
-    /// In the order in which a start would get them. Their batches share the replica's memory.
+    /// The records that no peer can replace, in the order in which a start would read them. Their
+    /// batches share memory with the replica's own copies.
     promises: Vec<Promise>,
     /// The stable checkpoint of the last compaction.
     below: Seq,
@@ -120,7 +122,8 @@ pub struct Log {
 struct Repair {
     /// The copy is in this segment or later ones.
     segment: u64,
-    /// The stable checkpoint at that time. A saved state must replace the batches up to it.
+    /// The stable checkpoint when the copy was made. The copy lacks the decided batches up to it,
+    /// so the earlier segments are needed until a state at or above this checkpoint is saved.
     below: Seq,
 }
 
@@ -129,10 +132,11 @@ struct Frame {
     /// Space for the head, and the entries.
     bytes: Vec<u8>,
     numbers: Numbers,
-    /// That of its last compaction.
+    /// What the last compaction in this frame lets us archive, once the frame is synced.
     release: Option<Release>,
-    /// Its tag, once it has a place. It keeps that place even if the write fails: a failed write
-    /// may have left a valid frame, which must not be followed by a second copy.
+    /// The frame's tag, which is set when the frame is given its position in the log. The frame
+    /// keeps that position even if the write fails, because a failed write may still have left a
+    /// valid frame, which must not be followed by a second copy.
     tag: Option<u64>,
 }
 
@@ -232,15 +236,16 @@ impl Log {
         })
     }
 
-    /// A compaction shares a frame with its head, so the segment of that frame has all records
-    /// without a number (ST-9).
+    /// Queues a compaction in the same frame as its head, the records that it carries over. One
+    /// segment then has all the records without a sequence number that a start needs (ST-9).
     fn append_compaction(&mut self, compaction: &Compaction) -> Result<(), StorageError> {
         let Compaction { below, saved, begins_epoch, ref head } = *compaction;
         self.below = below;
         self.saved = self.saved.max(saved);
         let is_open = |seq| seq > below && !begins_epoch;
 
-        // No later record may refer to a batch in a frame that a start can do without.
+        // A start may skip the frames with the obsolete batches. We forget those batches, so that a
+        // later record stores its batch again instead of referring to such a frame.
         self.batches.retain(|(seq, _)| is_open(*seq));
         let earlier = mem::take(&mut self.promises).into_iter();
         for record in head {
@@ -269,12 +274,13 @@ impl Log {
         entry::put_compaction(&compaction, &mut self.open.bytes)
     }
 
-    /// If a needed segment is damaged, queues a copy of all promises for a new one (ST-13). A start
-    /// gets the same records with or without that copy.
+    /// If a segment that a start needs is damaged, moves on to a fresh segment and queues a copy of
+    /// all promises for it (ST-13). A start gets the same records with or without that copy.
     ///
-    /// Returns the checkpoint from which on a saved state completes the repair.
+    /// Returns a checkpoint. The repair completes once a state at or above it is saved.
     pub fn begin_repair(&mut self) -> Result<Option<Seq>, StorageError> {
-        // A frame whose write has failed keeps its place in the active segment.
+        // We cannot leave the active segment while a sync is due, because a frame whose write has
+        // failed must be written again at the same position.
         if self.is_awaited || !self.health().is_damaged(FileKind::Log) {
             return Ok(None);
         }
@@ -309,7 +315,8 @@ impl Log {
         let is_much = closed_bytes + self.open.bytes.len() >= MAX_DEFERRED_BYTES;
         self.is_awaited |= record.is_awaited() || is_much;
 
-        // If an earlier frame has the batch, it also has a promise for the same number.
+        // The record's batch may be in an earlier frame. That frame then holds a promise for the
+        // same sequence number, so a start requires it anyway.
         self.promises.push(Promise { record, frame: self.frames });
         Ok(())
     }
@@ -340,7 +347,8 @@ impl Log {
         Ok(Durable::after_sync())
     }
 
-    /// The saved state below which the log needs none. It holds once a sync has succeeded.
+    /// The saved state from which a start would replay the log. Earlier states are unnecessary, but
+    /// only after the next successful sync.
     pub(crate) fn saved(&self) -> Seq {
         self.saved
     }
@@ -394,7 +402,7 @@ impl Log {
         let result = operation(self);
         match &result {
             Ok(_) => {}
-            // The archive gives way to what the replica must write.
+            // The housekeeper can make room by deleting segments of the archive.
             Err(error) if error.is_full() => self.segments.request_housekeeping(),
             Err(error) => self.failure = Some(error.to_string()),
         }

@@ -4,8 +4,9 @@
 //! frame, and no valid one behind it. That **torn end** is ignored, and the next frame overwrites
 //! it. Nothing that depended on it has left the replica.
 //!
-//! Its bytes alone cannot tell it from a synced frame that was damaged later. Two things can: a
-//! valid frame behind it, and the position in the [key file](super::key_file).
+//! By its bytes alone, a torn end looks like a synced frame that was damaged later. We know that a
+//! frame was synced if a valid frame follows it, or if it lies before the position in the [key
+//! file](super::key_file).
 //!
 //! Damage breaks the chain of frames. The last intact compaction says how far back the promises
 //! go. If the chain is broken after that, the replica does not start. An earlier break costs only
@@ -66,7 +67,7 @@ pub(super) struct End {
 }
 
 impl End {
-    /// Makes the last frame durable. All earlier ones are.
+    /// Writes and syncs the last frame again. Each earlier frame was synced before the next began.
     pub(super) fn rewrite_last_frame(&self, active: &OpenSegment) -> Result<(), StorageError> {
         let OpenSegment { file, path, .. } = active;
         let mut bytes =
@@ -165,7 +166,8 @@ pub(crate) fn scan(
     Ok(Scan { id: manifest.id, keys: bound.map(|bound| bound.keys), layout, damaged, end, content })
 }
 
-/// Refuses a manifest that is older than the log: a segment is listed before it gets a frame.
+/// Requires that a segment which the manifest does not list has no frames. A segment is listed
+/// before it gets a frame, so a frame there would show that the manifest is an old copy.
 fn require_unused(
     files: &dyn FileSystem,
     data: &Path,
@@ -321,14 +323,16 @@ impl<'a> Reader<'a> {
     }
 
     fn add_break_before(&mut self, next: Position) {
-        // If the chain goes on in the middle of a segment, the damage is in that one.
+        // If the next intact frame is in the middle of a segment, the damage is in that segment.
+        // Otherwise it is in the previous one.
         let segment = if next.offset > 0 { next.segment } else { next.segment - 1 };
         self.last_break = Some(self.end.position.max(Position { segment, offset: 0 }));
         self.damaged.insert(segment);
         self.content.add_break();
     }
 
-    /// Requires the bytes at which a next frame would be. Only those show that there is none.
+    /// Requires that the disk can read the place where a further frame would be. Otherwise we
+    /// cannot know that the log really ends here, and might forget votes.
     fn require_readable_end(&self) -> Result<(), StorageError> {
         let End { position, cut_bytes, .. } = self.end;
         for (&segment, loss) in self.losses.range(position.segment..) {

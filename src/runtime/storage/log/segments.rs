@@ -150,7 +150,8 @@ pub(super) struct Segments {
 
 pub(super) struct State {
     pub(super) layout: Layout,
-    /// Segments that the manifest lists behind the active one. There are two only after a crash.
+    /// Empty segments that are ready to follow the active one, and that the manifest already lists.
+    /// Normally there is at most one, but a crash can leave two.
     pub(super) spares: VecDeque<OpenSegment>,
     pub(super) is_housekeeping_due: bool,
     pub(super) is_closed: bool,
@@ -232,7 +233,7 @@ impl Segments {
             }
             self.health.report_damage(FileKind::Log, &path);
 
-            // The repair needs a segment behind this one.
+            // A repair must write to a segment after the damaged one, so we drop any other spare.
             state.spares.retain(|spare| spare.number > number);
         });
     }

@@ -115,7 +115,8 @@ pub(super) struct States {
     is_stale: bool,
     /// The intact states as of the last commit, from which a repair starts.
     committed: BTreeMap<Seq, Tree>,
-    /// A database without this state or a later one is damaged, and no replacement for another.
+    /// The checkpoint that the database must reach. Without a state at or above it, the database
+    /// counts as damaged, and a repair waits for a new state before it replaces the file.
     needed: Seq,
     /// The values that the start has not hashed (ST-14).
     unconfirmed: Vec<TreeValue>,
@@ -126,7 +127,7 @@ pub(super) struct States {
 /// The content of the database.
 #[derive(Default)]
 struct Stored {
-    /// They share memory with the replica's own states.
+    /// The stored states. Their trees share memory with the replica's own states.
     trees: BTreeMap<Seq, Tree>,
     /// The checkpoint of the snapshot.
     snapshot: Option<Seq>,
@@ -220,7 +221,7 @@ impl States {
         let result = self.change_or_repair(jobs);
         self.has_lacked_room = result.as_ref().is_err_and(StorageError::is_full);
         if self.has_lacked_room {
-            // That frees the room of this attempt, which the log may need before the next one.
+            // Reopening frees the space that the failed attempt took, which the log may need.
             self.reopen()?;
         }
         result
@@ -265,7 +266,7 @@ impl States {
             .map_err(|error| error.into_error(path))
     }
 
-    /// Closes the file. The database may panic again.
+    /// Closes the file. A damaged database may panic even while it closes, so we catch that.
     fn close_database(&mut self) {
         self.shared.expected.lock().database = None;
         let database = self.database.take();
@@ -291,7 +292,7 @@ impl States {
         Ok(())
     }
 
-    /// Follows a database that is durable, and deletes the packs that it no longer lists.
+    /// Updates our bookkeeping after a commit, and deletes the packs that are no longer listed.
     fn after_commit(&mut self) {
         self.committed = self.stored.trees.clone();
         if !self.shared.is_damaged() {
@@ -303,14 +304,16 @@ impl States {
 
     /// Opens the file and reads everything. Returns the large values.
     fn load(&mut self, cores: Cores) -> Result<values::Loaded, StoreError> {
-        // An operator may have moved the file, and may put it back.
+        // We do not create an empty database in place of a missing one, because an operator may
+        // have moved the file and may put it back.
         if self.needed > Seq::GENESIS && !self.shared.files.exists(&self.shared.path)? {
             return Err(StoreError::Corrupt("it is missing"));
         }
         let (database, checksums) =
             store::open(&*self.shared.files, &self.shared.path, self.cache_bytes)?;
         let database = self.database.insert(database);
-        // On a damaged file, the database could panic twice and end the process.
+        // We check the whole file first. Using a damaged one could make the database panic again
+        // while it unwinds, which would abort the process.
         database.check_integrity()?;
         let transaction = database.begin_write()?;
         check_owner(&transaction, self.identity)?;

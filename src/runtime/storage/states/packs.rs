@@ -54,7 +54,8 @@ pub(super) fn values(pack: u64, mut rest: &[u8]) -> impl Iterator<Item = Option<
     std::iter::from_fn(move || (!rest.is_empty()).then(|| split_first(pack, &mut rest)))
 }
 
-/// Leaves nothing if it cannot tell where the next value begins.
+/// Takes the first value off `content`, and returns `None` if the value is damaged. If the start of
+/// the next value cannot be found either, `content` is left empty.
 fn split_first<'a>(pack: u64, content: &mut &'a [u8]) -> Option<(Digest, &'a [u8])> {
     let (sum, covered) = mem::take(content).split_first_chunk()?;
     let (digest, rest) = covered.split_first_chunk()?;
@@ -98,7 +99,7 @@ impl PackFiles {
         self.removed.clear();
         crate::ensure_directory(&*self.files, &self.directory)?;
         let names = match self.files.names(&self.directory) {
-            // We inspect a directory that we must not change.
+            // `inspect` uses a read-only file system, which does not really create the directory.
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             names => names.or_fatal("reading", &self.directory)?,
         };
@@ -151,7 +152,7 @@ impl PackFiles {
         self.next
     }
 
-    /// A missing pack is empty. The states that need it then have a wrong digest.
+    /// A missing pack reads as empty, so the states that need it fail their digest check.
     pub(super) fn read(&self, number: u64) -> Result<Vec<u8>, StorageError> {
         Ok(reading::read(&*self.files, &self.path(number))?.unwrap_or_default().bytes)
     }
@@ -199,7 +200,7 @@ impl PackFiles {
 
     fn delete(&self, numbers: Vec<u64>) {
         for number in numbers {
-            // The next start tries again, and reports the error.
+            // If this fails, the pack is a stray. The next start deletes it or reports the error.
             drop(self.files.remove(&self.path(number)));
         }
     }

@@ -25,8 +25,8 @@ impl States {
         }
         self.shared.report_damage(self.packs.directory());
 
-        // The value may have crashed the replica, and would do so at each start. If the mark cannot
-        // be written, the next start at worst finds the value again.
+        // A wrong value may crash the replica, and would do so after each start, so we mark the
+        // database as unusable. If the mark cannot be written, the next start finds the value too.
         drop(self.with_database(|states| states.mark_distrusted()));
         Err(self.distrust_memory())
     }
@@ -50,7 +50,8 @@ impl States {
         self.close_database();
         let states = Job::apply_all(jobs, self.committed.clone());
 
-        // The replica is still fetching. A rescue may yet need what is left of the damaged state.
+        // We have no recent state to write until the replica has fetched one. Meanwhile we keep the
+        // damaged database, because a rescue may need what is left of it.
         let latest = states.keys().next_back().copied().unwrap_or_default();
         if latest < self.needed && !jobs.iter().any(Job::is_save) {
             return Ok(());
@@ -59,11 +60,12 @@ impl States {
             return Err(self.distrust_memory());
         }
         if let Err(error) = self.with_database(|own| own.replace_database(&states)) {
-            // The log may need this room, and so may a smaller state.
+            // We remove the unfinished database, to leave its room to the log or a smaller state.
             self.close_database();
             drop(self.shared.files.remove(&store::unfinished(&self.shared.path)));
 
-            // After another error, the new database may have its name already, and need them.
+            // We delete the new packs only after a full disk. After another error, the new database
+            // may already have replaced the old one, and would need them.
             if error.is_full() {
                 self.packs.abort();
             }
@@ -101,7 +103,8 @@ impl States {
         let directory = path.parent().expect("a file is in a directory");
         files.sync_directory(directory).or_fatal("syncing", directory).map_err(StoreError::File)?;
 
-        // Only now can no crash bring back the database that lists the damaged packs.
+        // The rename is durable, so no crash can bring back the old database. Only now may we
+        // delete the damaged packs that it lists.
         self.shared.expected.lock().database = Some(checksums);
         self.after_commit();
         Ok(())

@@ -14,13 +14,15 @@ impl States {
         }
         self.close_database();
 
-        // A commit that has failed may be on disk all the same.
+        // A failed commit may have reached the disk anyway, so the file may hold the states from
+        // before or after it.
         let mut known = Vec::from_iter(self.committed.values().cloned());
         known.extend(self.stored.trees.values().cloned());
         self.noting_damage(|states| {
             states.load(Cores::ONE)?;
 
-            // Those that were read share no memory with the replica's states.
+            // Trees read from the file share no memory with the replica's states, so we replace
+            // them with the equal trees that we already had.
             for tree in states.stored.trees.values_mut() {
                 if let Some(known) = known.iter().find(|known| known.digest() == tree.digest()) {
                     *tree = known.clone();
@@ -31,7 +33,7 @@ impl States {
             }
             states.after_commit();
 
-            // The file has kept all that the failed transaction has added to it.
+            // The failed transaction has grown the file, and only compacting gives that space back.
             states.database.as_mut().expect("it was just loaded").compact()?;
             states.is_stale = false;
             Ok(())
@@ -40,8 +42,9 @@ impl States {
 
     /// Refuses a fetched state unless there is room for twice its rows.
     ///
-    /// While the data shrinks, the replica offers one state after another. The first that just fits
-    /// would fill the disk for good, because the database needs room even to delete.
+    /// While the cluster's data shrinks, the replica offers us ever smaller states. Without this
+    /// margin, the first one that barely fits would fill the disk for good, because the database
+    /// needs room even to delete.
     pub(super) fn require_room(&self, jobs: &[Job]) -> Result<(), StorageError> {
         let fetched = jobs.iter().find_map(|job| match job {
             Job::Save(save) if save.is_fetched => Some(&save.tree),

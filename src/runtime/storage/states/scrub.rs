@@ -20,8 +20,8 @@ pub(crate) struct StateFiles {
     pub(super) expected: Mutex<Expected>,
 }
 
-/// A file is removed from here before it is replaced or deleted. So a difference is damage only if
-/// the file is still expected afterwards.
+/// The files that the scrub should find. The writer removes a file from here before it replaces or
+/// deletes the file. So a mismatch is damage only if the file is still listed after the read.
 #[derive(Default)]
 pub(super) struct Expected {
     pub(super) database: Option<Arc<Checksums>>,

@@ -206,7 +206,8 @@ fn checksum(seq: Seq, key: &[u8]) -> u32 {
 
 type Item = (Box<[u8]>, Entry);
 
-/// The latest change of each key in the deltas. For a newer piece, it changes nothing.
+/// The latest change of each key in the deltas. A piece that was written after a change already
+/// contains it, so applying the change again is harmless.
 type Changes = BTreeMap<Box<[u8]>, Option<Entry>>;
 
 /// Reads the snapshot of this checkpoint. Returns no tree if it is damaged.

@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, HashMap, hash_map};
 /// A pack ends with the value that takes it above this size.
 const PACK_BYTES: usize = 2 << 20;
 
-/// Live bytes for each dead one that may stay. A value is then appended again only from a pack that
-/// is a third dead.
+/// We tolerate one dead byte for this many live ones. The live values of a pack are then moved only
+/// if at least a third of the pack is dead.
 const LIVE_PER_DEAD: u64 = 2;
 
 /// The values of all packs, while the states are read.
@@ -171,8 +171,9 @@ impl Values {
         let mut large: Vec<(Digest, &Entry)> =
             entries.filter_map(|entry| Some((entry.value.digest_if_large()?, entry))).collect();
 
-        // A history is deleted from its oldest end. In the order of keys, each pack would lose a
-        // few values at a time, and we would have to append the others again.
+        // We store values in the order in which they were written, because the store deletes its
+        // history oldest first, and whole packs then die together. In the order of keys, each pack
+        // would lose a few values at a time, and we would have to move the others.
         large.sort_by_key(|(_, entry)| entry.changed);
         for (digest, entry) in large {
             if !self.retain(&digest) {
@@ -253,7 +254,8 @@ impl Values {
         freed.map(|(number, _)| *number).collect()
     }
 
-    /// Returns the bytes that it has moved. They are too few if the file is missing or was cut.
+    /// Moves the live values of a pack into the open pack, and returns their bytes. The result is
+    /// less than the pack's live bytes if its file is missing or truncated.
     fn append_live_values(&mut self, target: &mut Target, pack: u64) -> Result<u64, StoreError> {
         let mut moved = 0;
         let content = target.packs.read(pack).map_err(StoreError::File)?;
