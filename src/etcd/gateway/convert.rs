@@ -114,8 +114,8 @@ pub(super) fn delete(request: &pb::DeleteRangeRequest) -> Result<Delete, Status>
 }
 
 fn compare(request: &pb::Compare) -> Result<Compare, Status> {
-    // The numbers of keys are not negative. So they are never less than 0, and always differ from
-    // the highest.
+    // etcd allows comparing with a negative number, but the store's numbers are unsigned. Such a
+    // comparison has a fixed result, so we substitute `< 0` (never true) or `!= u64::MAX` (always).
     let is_negative = match &request.target_union {
         Some(
             TargetUnion::Version(number)
@@ -193,7 +193,8 @@ fn actions(operations: &[pb::RequestOp], blocks: &mut Vec<Block>) -> Result<Vec<
     Ok(actions)
 }
 
-/// The answers to the operations of a transaction. Each has the revision at that point of it.
+/// Builds the responses to the operations of a transaction. A response has the old revision in its
+/// header until an operation has changed a key, and the new revision from then on.
 struct Responses {
     outcomes: Vec<BlockOutcome>,
     /// The revision before the transaction, and whether it has changed anything so far.

@@ -76,8 +76,8 @@ fn exceeded_own(limit: &'static str, why: &impl Display) -> Status {
     exceeded(Status::invalid_argument(message), limit, why)
 }
 
-/// The error of a failed request. Clients of etcd do not repeat a write after any of these, so an
-/// unknown outcome stays unknown.
+/// Converts the error of a failed request. etcd's clients do not repeat a write after any of these
+/// errors, so a write whose outcome is unknown is not executed twice.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn of(error: &Error) -> Status {
     match error {

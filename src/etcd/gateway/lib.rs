@@ -178,7 +178,8 @@ impl Gateway {
         Some(ResponseHeader { cluster_id, member_id: 1, revision, raft_term: 1 })
     }
 
-    /// Leaves room above the cluster's limit, so that the error for a large request is etcd's.
+    /// The largest gRPC message that we decode. It is twice the cluster's limit, so that a request
+    /// a little above that limit gets etcd's "request is too large" instead of an error of gRPC.
     fn max_request_bytes(&self) -> usize {
         let limit = current_epoch(self.0.client.client()).parameters.bundle_bytes;
         usize::try_from(limit.saturating_mul(2)).unwrap_or(usize::MAX)

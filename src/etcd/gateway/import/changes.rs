@@ -82,8 +82,8 @@ async fn forward(
                 let is_put = event.r#type() == EventType::Put;
                 etcd.identity.record(kv.mod_revision, is_put.then_some(kv));
             }
-            // A fragment may end within a revision. Repeating its events after a failure is
-            // harmless.
+            // A fragment may end within a revision, so only a complete response advances `through`.
+            // If the watch fails in between, the next one repeats some events, which is harmless.
             let last = response.events.last().and_then(|event| event.kv.as_ref());
             if !response.fragment
                 && let Some(last) = last

@@ -53,7 +53,8 @@ pub(super) struct Connector {
     pub(super) url: String,
     authority: Authority,
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
-    /// Pays for the TLS records without data, on all connections.
+    /// Meters the work for TLS records that carry no data, across all connections, so that the
+    /// server cannot flood us with them.
     account: Account,
     user: Option<(String, String)>,
 }
@@ -137,7 +138,8 @@ async fn handshake(
     let mut builder = Builder::new(TokioExecutor::new());
     builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL);
     let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
-    // It ends with the last sender. Requests report its errors.
+    // The connection's task ends when the last sender is dropped. We can ignore its result, because
+    // a broken connection also fails the requests.
     tokio::spawn(connection);
     Ok(sender)
 }
@@ -193,7 +195,8 @@ impl Service<Request<Body>> for Channel {
         uri.scheme = Some(self.scheme.clone());
         uri.authority = Some(self.authority.clone());
         *request.uri_mut() = Uri::from_parts(uri).expect("a gRPC request has a path");
-        // A member without a leader then ends a watch, instead of keeping it silent.
+        // This header makes a member that has lost its leader end our watch with an error. The
+        // watch would otherwise stay open and report nothing.
         request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
         if let Some(token) = &self.token {
             request.headers_mut().insert("token", token.clone());

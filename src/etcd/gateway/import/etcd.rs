@@ -39,8 +39,8 @@ pub(super) const PAUSE: Duration = Duration::from_millis(200);
 /// Maximum bytes of a response.
 const MAX_RESPONSE_BYTES: usize = 128 << 20;
 
-/// The bytes at which a page aims. etcd passes all remaining keys for each page, so small pages are
-/// slow.
+/// The size that we aim at for a page. etcd counts all remaining keys of the range for each page,
+/// so reading in small pages is slow.
 const PAGE_BYTES: usize = 16 << 20;
 
 /// Keys of the first page, whose sizes are unknown.
@@ -54,21 +54,23 @@ const MAX_PAGE_KEYS: usize = 20_000;
 pub(super) struct Etcd {
     connector: Arc<Connector>,
     pub(super) identity: Arc<Identity>,
-    /// A connection whose identity was verified. None after a failure.
+    /// The current connection, on which [`Identity`] has verified that etcd is still the same
+    /// cluster. It is `None` after a failure, so that the next call connects again.
     channel: Arc<Mutex<Option<Channel>>>,
     key: Bytes,
     range_end: Bytes,
 }
 
-/// The place of a read of all keys.
+/// How far a paged read of all keys at one revision has come.
 pub(super) struct Cursor {
     revision: u64,
-    /// None after the last page.
+    /// The key at which the next page begins, or `None` after the last page.
     from: Option<Bytes>,
     limit: usize,
 }
 
-/// Whether a new connection and token may help. Broken connections have no particular code.
+/// Whether the call may succeed with a new connection and token. The list is broad because gRPC
+/// reports a broken connection with several different codes.
 fn is_transient(status: &Status) -> bool {
     use Code::{Cancelled, DeadlineExceeded, Internal, Unauthenticated, Unavailable, Unknown};
     matches!(
@@ -77,7 +79,8 @@ fn is_transient(status: &Status) -> bool {
     )
 }
 
-/// Only the text tells it from other errors with its code. etcd's own clients compare it, too.
+/// Whether etcd has compacted the requested revision. Other errors have the same gRPC code, so we
+/// must compare the message, as etcd's own clients do.
 pub(super) fn is_compacted(status: &Status) -> bool {
     status.message() == "etcdserver: mvcc: required revision has been compacted"
 }
@@ -94,7 +97,8 @@ impl Etcd {
         keys: &KeyRange,
         target: ClusterId,
     ) -> Result<Etcd, ImportError> {
-        // For etcd, a zero byte is both the first key and no end.
+        // etcd has no empty bounds. A zero byte as `key` means "from the first key", and as
+        // `range_end` it means "to the last key".
         let bound = |key: &[u8]| Bytes::copy_from_slice(if key.is_empty() { b"\0" } else { key });
         let key = bound(&keys.from);
         let range_end = bound(keys.until.as_deref().unwrap_or(b""));
@@ -107,8 +111,8 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// The latest revision. Verifies the identity again, because a proxy keeps the connection when
-    /// etcd is replaced.
+    /// Returns etcd's latest revision. This also verifies etcd's identity again, because behind a
+    /// proxy, etcd can be replaced without our connection breaking.
     pub(super) async fn revision(&self) -> Result<u64, ImportError> {
         let latest = self.call(|channel| self.identity.verify(channel)).await;
         latest.map_err(|status| self.error_of(&status))
@@ -121,13 +125,13 @@ impl Etcd {
         Ok(response.map_err(|status| self.error_of(&status))?.count.try_into().unwrap_or(0))
     }
 
-    /// The place before the first key at a revision.
+    /// A cursor for reading all keys as they were at a revision.
     pub(super) fn cursor(&self, revision: u64) -> Cursor {
         Cursor { revision, from: Some(self.key.clone()), limit: FIRST_PAGE_KEYS }
     }
 
-    /// The next keys in order; no keys after the last page. etcd limits only their number, so that
-    /// follows their size.
+    /// Reads the next page of keys, which is empty after the last one. etcd can limit a page only
+    /// by its number of keys, so we adjust that number to the sizes that we have seen.
     pub(super) async fn page(&self, cursor: &mut Cursor) -> Result<Vec<KeyValue>, ImportError> {
         let Some(key) = cursor.from.take() else { return Ok(Vec::new()) };
         let page = loop {
@@ -202,7 +206,8 @@ impl Etcd {
         &self,
         after: u64,
     ) -> Result<Streaming<pb::WatchResponse>, ImportError> {
-        // Renews the token. etcd would cancel a watch with an expired one.
+        // etcd would cancel a watch whose token has expired. This call fails in that case, and its
+        // retry logs in again.
         self.revision().await?;
         let create = pb::WatchCreateRequest {
             key: self.key.clone(),
@@ -221,7 +226,7 @@ impl Etcd {
         self.call(start).await.map_err(|status| self.error_of(&status))
     }
 
-    /// Requires that a new watch may succeed where one ended with this status.
+    /// Takes the status with which a watch has ended, and fails unless a new watch may succeed.
     pub(super) fn require_transient(&self, status: &Status) -> Result<(), ImportError> {
         if is_transient(status) { Ok(()) } else { Err(self.error_of(status)) }
     }

@@ -15,7 +15,8 @@ use std::sync::{Arc, OnceLock};
 use tonic::{Response, Status};
 
 pub(super) struct Identity {
-    /// The cluster ID that the store's own gateways report.
+    /// The cluster ID that the store's own gateways report. A source with this ID is not etcd, but
+    /// the store that we are importing into.
     target: u64,
     /// A key that the user may read.
     key: Bytes,
@@ -48,7 +49,8 @@ impl Identity {
     /// Returns the latest revision. If this is another etcd, the source of the status is a
     /// [`SourceError`].
     pub(super) async fn verify(&self, channel: Channel) -> Result<Response<u64>, Status> {
-        // A linearizable read includes only what was seen before it started.
+        // We copy `seen` before the read. A concurrent call could otherwise record a revision that
+        // is newer than the read's answer, and etcd would seem to have gone back.
         let seen = self.seen.lock().clone();
         let latest = RangeRequest { key: self.key.clone(), count_only: true, ..Default::default() };
         let header = range(channel.clone(), latest).await?.into_inner().header;

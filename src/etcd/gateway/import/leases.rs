@@ -19,8 +19,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// The TTL of a lease that has ended in etcd since the revision of its keys. They expire soon after
-/// the import.
+/// The TTL that we give a lease which has already ended in etcd, although the revision that we copy
+/// still has its keys. It is short, so that those keys expire soon after the import.
 const ENDED_TTL: Span = Span::seconds(10);
 
 /// Time between two searches for leases that need a renewal.
@@ -142,8 +142,8 @@ impl Leases {
     /// Stops renewing a lease, and deletes its keys with the prefix. Revokes it unless it has other
     /// keys.
     ///
-    /// That may delete a key that etcd has moved to another lease. That change is still to be
-    /// copied. Returns the revisions in which it deleted keys.
+    /// This may delete a key that etcd has since moved to another lease, but copying that change
+    /// will write the key again. Returns the revisions in which keys were deleted.
     pub(super) async fn remove(
         &self,
         lease: LeaseId,

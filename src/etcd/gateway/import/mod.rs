@@ -187,7 +187,7 @@ impl<'a> Import<'a> {
         self.compare_without(revision, &BTreeSet::new()).await
     }
 
-    /// Leaves out etcd's keys whose leases have ended since the revision.
+    /// Like `compare`, but ignores etcd's keys that belong to the `ended` leases.
     async fn compare_without(
         &mut self,
         revision: u64,
@@ -217,9 +217,9 @@ impl<'a> Import<'a> {
         margin: u64,
     ) -> Result<(StoreComparison, ImportSummary), ImportError> {
         if comparison.is_equal() {
-            // Leases expire in etcd even after its clients have stopped. No other change is copied
-            // any more. The revision is read first, so that no lease stays that has ended before
-            // it.
+            // Leases expire in etcd even after its clients have stopped, so we copy those expiries,
+            // but no other change. We read the revision first, so that every lease that has ended
+            // by that revision is removed before we compare.
             let latest = self.etcd.revision().await?;
             let ended = self.settle_leases().await?;
             if latest > comparison.revision {
@@ -267,7 +267,8 @@ impl<'a> Import<'a> {
         if leases.is_empty() {
             return Ok(());
         }
-        // In a replaced etcd, all leases seem to have ended.
+        // If etcd was replaced, all leases would seem to have ended. This call verifies its
+        // identity before we delete anything.
         self.etcd.revision().await?;
         // A revocation would delete the keys that another client has attached to the lease.
         self.conflicts.check().await?;
@@ -285,7 +286,8 @@ impl<'a> Import<'a> {
         self.keys == KeyRange::all()
     }
 
-    /// Makes the store refuse each watch that continues from etcd. Returns the store's revision.
+    /// Raises the store's revision above etcd's, and compacts there. A client that resumes a watch
+    /// from etcd is then told that its revision was compacted. Returns the store's revision.
     async fn raise_above(&mut self, etcd_revision: u64, margin: u64) -> Result<u64, ImportError> {
         let (at, KvOutcome::Size { first, .. }) = execute(&self.client, KvOperation::Size).await?
         else {
@@ -347,7 +349,8 @@ impl<'a> Import<'a> {
     }
 
     async fn write(&mut self, Updates { entries, created }: Updates) -> Result<(), ImportError> {
-        // Our client may write any key, so the cluster would not stop a source that names others.
+        // Our client may write any key, so the cluster would not stop a malicious source from
+        // making us write outside the prefix. We must check that here.
         if let Some(key) = entries.keys().find(|key| !self.keys.contains(key)) {
             return Err(ImportError::OutsidePrefix(key.clone()));
         }

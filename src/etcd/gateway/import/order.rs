@@ -1,6 +1,7 @@
 //! The order in which keys were created. Queues and locks depend on it.
 //!
-//! A write cannot change the past, so a key can only move to the end of that order.
+//! The store sets a key's creation revision itself. So the only way to correct the order is to
+//! delete a key and create it again, which moves the key to the end.
 
 use crate::import::pairs::Pair;
 use crate::import::{KeyDifference, StoreComparison};

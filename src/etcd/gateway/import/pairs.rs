@@ -38,7 +38,8 @@ impl From<Item> for Entry {
     }
 }
 
-/// Only the order of the creation revisions is kept, and `order` compares that.
+/// Ignores `created`, because the two stores number their revisions differently. The module `order`
+/// compares the order of creation instead.
 impl PartialEq for Entry {
     fn eq(&self, other: &Entry) -> bool {
         (&self.value, self.lease) == (&other.value, other.lease)

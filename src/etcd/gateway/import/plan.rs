@@ -158,8 +158,8 @@ impl Survey {
     pub(super) fn add(&mut self, pair: &Pair) {
         self.plan.comparison.add(pair);
         self.order.add(pair);
-        // The store would refuse it in the middle of the import. Even an equal key may be created
-        // again, for its order.
+        // A policy could refuse our write in the middle of the import. That includes a key that is
+        // equal in both stores, because we may have to create it again to correct its order.
         let is_protected =
             self.limits.policies.iter().any(|protection| pair.key.starts_with(&protection.prefix));
         self.plan.report(is_protected.then(|| ImportProblem::Protected { key: pair.key.clone() }));

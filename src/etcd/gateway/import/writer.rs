@@ -188,8 +188,9 @@ fn transaction(actions: &[(Compare, Action)]) -> KvOperation {
     )
 }
 
-/// Executes transactions in one request. A debt (WK-2) only grows within it, so the refused ones
-/// are the last.
+/// Executes transactions in order, and sends those again that exceeded the client's rate. That
+/// keeps the order: the client's debt of work (WK-2) only grows within a request, so once one
+/// transaction is refused for the rate, all later ones are too.
 async fn commit_in_order(
     client: &KeyValueClient,
     mut operations: Vec<Blob>,

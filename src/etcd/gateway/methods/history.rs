@@ -13,7 +13,8 @@ use tonic::Status;
 #[serde(deny_unknown_fields)]
 struct PageRequest {
     key: Base64,
-    /// The last page names null as its successor. That must not lead back to the first one.
+    /// The last page has null as its next revision. We refuse null here, because a caller that
+    /// passes it on would otherwise get the first page again, and loop for ever.
     #[serde(default, deserialize_with = "not_null")]
     revision: Option<u64>,
     #[serde(default)]

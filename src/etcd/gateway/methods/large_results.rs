@@ -16,7 +16,8 @@ use quorate_kv::{Content, Field, Range};
 use quorate_state::KeyRange;
 use tonic::Status;
 
-/// Keeps the ranges as counts, so that their rights and revisions are checked.
+/// Changes a transaction so that it returns no items. Its ranges stay in it as counts, so that the
+/// cluster still checks their rights and revisions.
 fn remove_results(request: &mut pb::TxnRequest) {
     for operation in request.success.iter_mut().chain(&mut request.failure) {
         match &mut operation.request {

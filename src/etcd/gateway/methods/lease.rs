@@ -55,8 +55,8 @@ impl Gateway {
         }
     }
 
-    /// Renews a lease. An expired lease has no time to live: an error would end the stream for all
-    /// leases.
+    /// Renews a lease. An expired lease is reported with a TTL of 0, because an error would end the
+    /// stream, which other leases share.
     async fn renew(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let (revision, ttl) =
             match self.live_lease(LeaseOperation::KeepAlive(LeaseId(id.cast_unsigned()))).await? {
@@ -105,8 +105,8 @@ impl Lease for Gateway {
         let gateway = self.clone();
         let renewals = request.into_inner().map(move |request| {
             let gateway = gateway.clone();
-            // The stream is not polled while its client reads nothing. A renewal that stopped with
-            // it would keep its place in the queue of the gateway's client.
+            // Each renewal runs in its own task, because this stream is not polled while the caller
+            // reads nothing. A paused renewal would keep its place in the client library's queue.
             let renewal =
                 tokio::spawn(
                     async move { gateway.unless_overdue(gateway.renew(request?.id)).await? },

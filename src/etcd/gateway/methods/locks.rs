@@ -56,7 +56,7 @@ impl Gateway {
             return Err(errors::unexpected());
         };
 
-        // If this future is dropped now, the key leaves the queue.
+        // Dropping this future now removes the key from the queue, so the call leaves no effect.
         effect.set_possible(false);
         let Answer::Leads { key, created, revision } = call.next().await? else {
             return Err(errors::unexpected());

@@ -38,8 +38,8 @@ impl Gateway {
         self.0.driver.with(|machine| machine.is_stalled())
     }
 
-    /// `etcdctl endpoint health` calls no health check, but reads one key. That read would not
-    /// notice a stall.
+    /// Fails the read of the key `health` while watches are stalled. `etcdctl endpoint health` only
+    /// reads that key, and would otherwise report a stalled gateway as healthy.
     pub(super) fn fail_health_read_if_stalled(
         &self,
         read: &pb::RangeRequest,
@@ -57,7 +57,8 @@ impl Gateway {
         matches!(self.condition().await, Condition::Healthy | Condition::Full)
     }
 
-    /// The size for pages, which anybody may ask for, and which must also answer in an outage.
+    /// The store's size for the metrics and health pages. It may be slightly old, because these
+    /// pages need no token and must also answer in an outage.
     pub(crate) async fn recent_size(&self) -> Option<Size> {
         match self.0.driver.begin(Call::RecentSize).next().await {
             Ok(Answer::Size(size)) => size,
@@ -78,7 +79,8 @@ impl Gateway {
 
 #[tonic::async_trait]
 impl Cluster for Gateway {
-    /// Clients of etcd connect to the addresses in this list. So there is one member: the gateways.
+    /// etcd's clients connect to the addresses in this list, so it must not name the replicas. We
+    /// list a single member, which has the addresses of the gateways.
     async fn member_list(
         &self,
         request: Request<pb::MemberListRequest>,

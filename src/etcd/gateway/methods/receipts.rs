@@ -85,7 +85,8 @@ pub(crate) async fn respond(gateway: &Gateway, request: Request<Body>) -> Respon
 async fn call(gateway: &Gateway, request: Request<Body>) -> Result<Reply, Status> {
     let (parts, body) = request.into_parts();
     let body = json::read_body(gateway, body).await?;
-    // If it were ignored, a question in the query would check nothing.
+    // We refuse a query string instead of ignoring it. A caller who put the conditions for `verify`
+    // there would otherwise get a success for which they were never checked.
     if parts.uri.query().is_some() {
         return Err(invalid(
             "this method takes no query string: put all fields into the JSON body",
@@ -236,8 +237,9 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
     if let Some(id) = &request.cluster_id {
         require_cluster(client, id)?;
     }
-    // The end of an epoch refutes forgeries for later numbers. Those for its own numbers cannot be
-    // told from genuine files, so the report only says that the epoch has ended.
+    // Replicas may have kept the keys of an ended epoch. Knowing where the epoch ended lets us
+    // refute a forged receipt for a later sequence number. A forgery for a number within the epoch
+    // looks genuine, so the report can only say that the epoch has ended.
     learn_current_epoch(client).await.map_err(|error| errors::of(&error))?;
     let permit = VERIFICATIONS.acquire().await;
     let epochs = KnownEpochs::of(client).await.map_err(|error| errors::of(&error))?;

@@ -143,7 +143,8 @@ impl Call {
         answer
     }
 
-    /// Alerts take `Canceled` for harmless, so a client that had reason to give up gets another code.
+    /// The code for a call that its client has abandoned. Alerts treat `Canceled` as harmless, so
+    /// we use another code if the client's deadline has passed or the cluster has no quorum.
     fn code_if_abandoned(&self, elapsed: Duration) -> Code {
         // The client's clock has started a little before ours.
         if self.timeout.is_some_and(|timeout| elapsed >= timeout - timeout / 10) {

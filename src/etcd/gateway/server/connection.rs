@@ -46,7 +46,7 @@ const STAY_OF_STRANGERS: Duration = Duration::from_millis(4_500);
 /// Time between two checks whether a client still exists.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Bytes that a client may send or receive in a stream before the other side has confirmed any.
+/// Bytes that a client may send in a stream before the gateway has confirmed any.
 const STREAM_WINDOW: u32 = 1 << 20;
 
 /// Maximum streams of a connection. Clients of etcd open one for each request.
@@ -72,7 +72,8 @@ pub(crate) enum Endpoint {
     Socket(String),
 }
 
-/// Without a free descriptor, a new connection could not evict a silent one.
+/// Limits the connections so that some file descriptors stay free. Without a free one, we could not
+/// accept a new connection, and so could not evict a silent one in its favour.
 fn limits() -> HttpLimits {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let connections = (files - OTHER_FILES.min(files / 2)).min(MAX_CONNECTIONS) as usize;
@@ -211,7 +212,8 @@ impl Gateway {
         let stranger = caller.read_limit.stranger().clone();
         Account::new(move || {
             gateway.log_denial(address, &Denial::Flood);
-            // Otherwise a trusted caller could waste a new reserve with each new connection.
+            // Each connection begins with a fresh reserve of work that it may waste. We charge that
+            // reserve to a trusted caller, who could otherwise renew it by reconnecting.
             if stranger.is_trusted() {
                 stranger.charge(meter::RESERVE);
             }
@@ -282,8 +284,8 @@ fn protocols() -> auto::Builder<TokioExecutor> {
     http
 }
 
-/// Tells a connection that we have closed for what the client sent from one that was idle, or that
-/// the client or the network has ended.
+/// Returns an error if we closed the connection because the client sent invalid HTTP. A connection
+/// that was idle, or that the client or the network ended, is not the client's fault.
 fn blame(error: &(dyn Error + 'static)) -> Result<(), Denial> {
     let of_http = error.downcast_ref::<hyper::Error>();
     let of_http2 = error.source().and_then(|source| source.downcast_ref::<h2::Error>());

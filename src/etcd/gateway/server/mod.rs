@@ -148,7 +148,7 @@ impl Gateway {
             Interface::Json => json::respond(&self, request).await,
             Interface::Records => Box::pin(receipts::respond(&self, request)).await,
         };
-        // A method that exists answers with 404, too, if it misses a lease.
+        // A known method also answers 404, if a lease is not found. That is not an unknown path.
         let is_unknown_path = response.status() == StatusCode::NOT_FOUND
             && interface != Interface::Records
             && grpc_path(interface, &uri).is_none();
@@ -174,7 +174,8 @@ impl Gateway {
         let path = request.uri().path();
         match *request.method() {
             Method::GET | Method::HEAD => Ok(Interface::Pages),
-            // The only method that may have an effect: browsers always send its origin.
+            // Only POST may have an effect, because browsers always send `Origin` with it, which
+            // lets us refuse web pages above.
             Method::POST if json::is_etcd_path(path) => Ok(Interface::Json),
             Method::POST if path.starts_with(receipts::PREFIX) => Ok(Interface::Records),
             Method::POST => require_grpc(request).map(|()| Interface::Grpc),

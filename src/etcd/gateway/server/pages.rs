@@ -90,7 +90,8 @@ impl Gateway {
                 Ok::<_, Infallible>(if is_refused { refusal() } else { page.await })
             }
         });
-        // The listener would cut a connection off between two requests, or during one.
+        // We serve one request per connection. The listener closes these connections after a short
+        // time, which could otherwise hit a later request.
         let mut http = http1::Builder::new();
         http.keep_alive(false).max_buf_size(MAX_HEAD_BYTES);
         if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {

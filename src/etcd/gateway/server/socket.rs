@@ -72,7 +72,8 @@ pub struct PrivateSocket {
 /// The sole right to a path. The system ends it with the process, even after SIGKILL.
 pub(super) struct Claim {
     path: PathBuf,
-    /// Its file is never removed, or two gateways could lock two files of one name.
+    /// The lock file is never removed. Otherwise one gateway could hold the lock on the removed
+    /// file while another locks a new file with the same name.
     lock: File,
 }
 
@@ -147,7 +148,8 @@ fn group_id(name: &str) -> Result<u32, SocketError> {
 fn require_private_directory(socket: &Path) -> Result<(), SocketError> {
     let directory = socket.parent().ok_or_else(|| SocketError::NoSocket(socket.to_owned()))?;
 
-    // A sticky one is not enough here: the socket's name is free while the gateway is stopped.
+    // The sticky bit is not enough for the socket's own directory, because another user could take
+    // the socket's name while the gateway is stopped.
     if fs::metadata(directory).map_err(failure_at(socket))?.mode() & WRITABLE_BY_OTHERS != 0 {
         return Err(SocketError::SharedDirectory(directory.to_owned()));
     }

@@ -103,7 +103,8 @@ impl Checks {
     fn schedule_next(&self, context: &mut Context) {
         let max = context.limits.checks;
         if self.asking.is_empty() {
-            // Even this one waits for a timer, so that reads that arrive together share it.
+            // We use a timer even if no check is in flight, so that reads that arrive together
+            // share the next check.
             context.set_timer(Actor::NextCheck, Span::ZERO);
         } else if self.asking.len() < max {
             Transition::ChecksOverlap.note();
@@ -124,7 +125,8 @@ impl Checks {
         self.last_sent = context.now;
         context.ask(Actor::Group(number), Question::Check(feeds.mirrored().map(|(_, keys)| keys)));
 
-        // An ordered check waits for the previous one, and each has the full timeout.
+        // The group may have to wait for an earlier ordered check and then for its own, each with
+        // the full timeout. This timer limits the total wait.
         context.set_timer(Actor::Group(number), context.limits.timeout);
     }
 
@@ -178,7 +180,8 @@ impl Checks {
                     RevisionCheck::of_result(feed.map(|(_, keys)| keys), revision, &outcome);
                 Ok(Check { confirmed, round_trip: context.now.since(sent) })
             }
-            // The reads may be of keys that are still allowed, so we ask again without the mirror.
+            // The cluster has refused the mirror's keys. The waiting reads may be for keys that are
+            // still allowed, so we ask again without naming the mirror's keys.
             (Event::Failed(error), Some((feed, _))) if errors::is_final(&error) => {
                 Transition::OrderedCheckForbidsTheMirror.note();
                 feeds.forbid(feed, context);

@@ -27,7 +27,7 @@ pub(super) enum Actor {
     Call(CallId),
     /// Reads the history for the watch with this ID.
     History(CallId, i64),
-    /// Stands behind the watch whose ticket has this number.
+    /// The [`Subscription`] that retries and completes the watch whose ticket has this number.
     Subscription(u64),
     /// Asks for the size of the store, for this call and later ones.
     Size(CallId),
@@ -46,8 +46,8 @@ pub(super) enum Event {
     /// The actor's question, check or search has failed.
     Failed(Error),
     Timer,
-    /// A feed has advanced or ended, or a question for the size has. This may come after the actor
-    /// has stopped waiting for it.
+    /// A feed has advanced or ended, or a question for the store's size has ended. The event may
+    /// arrive after the actor has stopped waiting for it.
     News,
     /// The subscriptions with these numbers may have changes.
     Woken(Vec<i64>),
@@ -69,7 +69,7 @@ pub(super) struct Context {
     pub(super) outputs: VecDeque<Output>,
     /// For each call whose caller is still there.
     pub(super) answers: BTreeMap<CallId, VecDeque<Answer>>,
-    /// It is here, so that no watch in the cluster can escape it.
+    /// Stalls are tracked here, because every watch in the cluster begins in [`Context::ask`].
     pub(super) stalls: Stalls,
     subscriptions: BTreeMap<u64, Subscription>,
     lists: Lists,
@@ -191,7 +191,8 @@ impl Context {
         if self.subscriptions.remove(&ticket.number).is_some() {
             self.end(Actor::Subscription(ticket.number));
         }
-        // A list was never asked, or is forgotten with its reply.
+        // A waiting list was never sent, so there is nothing to cancel. A sent one must run until
+        // its reply, which frees its place in `lists`.
         if !self.lists.give_up(ticket) {
             self.outputs.push_back(Output::Forget(ticket));
         }

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) struct Answered(Arc<AtomicU64>);
 
 impl Answered {
-    /// Must precede the response. Responses overtake each other, so it may not be the highest.
+    /// Records the revision of a response, which must not have been sent yet. Responses can
+    /// overtake each other, so we keep the maximum.
     pub(crate) fn note(&self, revision: u64) {
         self.0.fetch_max(revision, Ordering::Relaxed);
     }

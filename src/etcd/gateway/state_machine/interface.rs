@@ -118,7 +118,8 @@ pub(crate) enum Question {
     /// Whether the cluster executes a request, and has room.
     Probe,
     Size,
-    /// Any read and any write, which tell both sides of news.
+    /// Sends a read, from which we learn of a new epoch, and an ordered request, from which the
+    /// replicas learn that the cluster works.
     Inquire,
 }
 
@@ -185,8 +186,8 @@ pub(crate) struct Limits {
     pub(crate) unread_bytes: usize,
     /// Memory of the changes in a feed, besides its oldest revision.
     pub(crate) feed_bytes: usize,
-    /// Memory of that oldest revision. Without it, each watch of a large deletion would make the
-    /// replicas scan that.
+    /// Extra memory for that oldest revision. If a large deletion did not fit into the feed, each
+    /// watch would read it from the history, and the replicas would scan it once for each.
     pub(crate) revision_bytes: usize,
     /// Bytes of one answer in a stream. The changes of one revision may exceed it.
     pub(crate) answer_bytes: usize,

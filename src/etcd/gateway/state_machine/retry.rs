@@ -21,7 +21,8 @@ impl Retry {
         let Error::Refused(refusal) = error else { return None };
         let left = MAX_WAIT - self.waited;
 
-        // Many requests may wait, and each attempt is ordered. So the pauses double.
+        // Each attempt costs the cluster an ordered request, and many requests may be waiting. So
+        // we pause at least as long as we have waited so far, which doubles the pauses.
         let pause = pause_of(refusal)?.max(self.waited.min(left));
         if pause > left {
             return None;

@@ -47,7 +47,8 @@ pub(super) async fn ask(client: KeyValueClient, question: Question, asker: Asker
             executed.map(|(at, outcome)| Reply::Executed(at.revision, outcome))
         }
         Question::Read(range) => read(client, range).await,
-        // Only a reply frees its place, so even a panic must lead to one.
+        // Only a reply frees the list's place in the machine. We read in a separate task, so that
+        // even a panic leads to a reply.
         Question::List(range) => {
             tokio::spawn(read(client, range)).await.unwrap_or(Err(Error::Closed))
         }

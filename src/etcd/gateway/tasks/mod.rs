@@ -47,7 +47,8 @@ struct State {
 /// Ends the process if the machine panics. All calls share its state, so the gateway would otherwise go
 /// on with hanging reads or wrong answers, and nobody would restart it.
 struct Fuse {
-    /// A method that panics abandons its call, which is harmless.
+    /// Whether the thread was already unwinding. A method that panics abandons its call on the way
+    /// out, which leaves the machine intact and must not end the process.
     was_panicking: bool,
 }
 
@@ -148,7 +149,7 @@ impl Driver {
             self.earlier_deadline.notify_one();
         }
 
-        // Each caller needs the lock as soon as it is awake.
+        // We unlock before waking the callers, because each of them takes the lock at once.
         drop(state);
         callers.into_iter().for_each(Waker::wake);
         result

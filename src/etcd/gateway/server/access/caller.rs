@@ -122,8 +122,9 @@ impl Caller {
         verdict.map_err(|_| Denial::InvalidToken)
     }
 
-    /// The users are read under the lock. So if one is removed meanwhile, either `judge` sees that, or
-    /// [`Caller::revocation`] sees what `judge` has added.
+    /// Runs `judge` with the current users, which we read while holding the lock on the
+    /// credentials. If a user is removed concurrently, either `judge` sees the removal, or
+    /// [`Caller::revocation`] sees the user that `judge` has added and closes the connection.
     fn with_rules<T>(
         &self,
         passwords: &Passwords,
@@ -144,7 +145,8 @@ impl Caller {
     ) -> Result<String, Denial> {
         let passwords =
             self.security.passwords.as_ref().ok_or(Denial::NoUsers).inspect_err(&log)?;
-        // Neither check depends on who the users are, so they need no pause.
+        // A malformed name or password reveals nothing about the users, so we can refuse it without
+        // the pause that slows down guessing.
         let (Ok(name), Ok(password)) = (name.parse::<UserName>(), Password::new(password)) else {
             return Err(Denial::UnknownUser).inspect_err(&log);
         };

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use webpki::EndEntityCert;
 
-/// The verifier follows six. Clients may add their root, and other paths.
+/// The verifier accepts a path with up to six intermediates. We allow more, because a client may
+/// also send its root, and certificates of other paths.
 const MAX_INTERMEDIATES: usize = 10;
 
 /// A name repeats if its CA is cross-signed, or has a new key.

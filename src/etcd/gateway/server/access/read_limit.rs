@@ -32,14 +32,14 @@ impl ReadLimit {
         &self.stranger
     }
 
-    /// Lets the caller stay for as long as it likes, and ask as much.
+    /// Removes the limits on time, bytes and streams, once the caller has proved who it is.
     pub(super) fn lift(&self) {
         self.stranger.trust();
         self.reserved.lock().take();
         self.reader.wake();
     }
 
-    /// Notes an expired token.
+    /// Raises the allowance of a caller that has shown a genuine but expired token.
     pub(super) fn extend(&self) {
         self.spent.send_modify(Allowance::extend);
         self.reader.wake();

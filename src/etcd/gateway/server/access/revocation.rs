@@ -33,8 +33,9 @@ impl Revocations {
         }
         let parsed: Vec<_> =
             authorities.iter().map(EndEntityCert::try_from).collect::<Result<_, _>>()?;
-        // No list is about a root, although a certificate that it has issued may have its number.
-        // A second CA with its name is the root's new key, which can be revoked.
+        // We never treat a root as revoked, because its serial number may equal that of a revoked
+        // certificate which it has issued. If two CAs share the root's name, however, one is a new
+        // key of the root, and can be revoked.
         let is_root = |ca: &EndEntityCert| {
             let namesakes = parsed.iter().filter(|other| other.subject() == ca.subject());
             ca.issuer() == ca.subject() && namesakes.count() == 1
@@ -67,7 +68,8 @@ impl Revocations {
 #[derive(Debug)]
 pub(super) struct UnlessRevoked {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
-    /// rustls has no verifier without any CA.
+    /// Whether every CA is revoked. rustls cannot build a verifier without CAs, so `verifier` then
+    /// still has the revoked ones, and we must refuse all clients ourselves.
     pub(super) are_all_revoked: bool,
     pub(super) revocations: Revocations,
 }

@@ -139,7 +139,8 @@ fn revocations(file: &Path) -> Result<Revocations, ServeError> {
     let mut lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(&bytes)
         .collect::<Result<_, _>>()
         .map_err(|error| invalid(file, error))?;
-    // etcd reads DER. A file that is neither fails when it is parsed, and never counts as empty.
+    // A file without PEM sections is taken as DER, which is the format that etcd reads. If it is
+    // not DER either, parsing fails below, so a bad file never counts as an empty list.
     if lists.is_empty() {
         lists.push(bytes.into());
     }

@@ -31,7 +31,8 @@ impl Users {
             let mut users = Users::default();
             change(&mut users)?;
             return match durable::create(&target, Access::Private, users.to_text().as_bytes()) {
-                // Another command was faster. A link without a target is an error.
+                // Another command has created the file first, so we start again. If the path is a
+                // dangling link instead, starting again would never end.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists && target.exists() => {
                     Users::edit(file, change)
                 }
@@ -63,7 +64,8 @@ fn lock(path: &Path) -> io::Result<Option<File>> {
             opened => opened?,
         };
         file.lock()?;
-        // The command that we have waited for has replaced the file.
+        // While we waited for the lock, its holder may have replaced the file. We have then locked
+        // the old file, and must try again.
         if file.metadata()?.ino() == path.metadata()?.ino() {
             return Ok(Some(file));
         }

@@ -23,7 +23,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The other codes end streams in the normal course of things, for example after a cancellation.
+/// The codes of a stream reset that show a mistake of the client, and that we therefore log. The
+/// other codes end streams in normal operation, for example after a cancellation.
 const MISTAKES: [Reason; 4] = [
     Reason::PROTOCOL_ERROR,
     Reason::FLOW_CONTROL_ERROR,
@@ -39,7 +40,8 @@ pub(super) struct Inspected<S, F> {
     stream: S,
     read_limit: Arc<ReadLimit>,
     repair: Repair,
-    /// Only while the read limit applies. The text of HTTP/1 never looks like a frame of headers.
+    /// Counts the streams that the client opens, while the read limit applies. It also scans
+    /// HTTP/1, which is harmless because that text never looks like a frame of headers.
     received: Scanner,
     sent: Scanner,
     on_reset: F,

@@ -5,7 +5,8 @@
 
 struct Limits {
     bytes: usize,
-    /// Of HTTP/2. With HTTP/1, a stranger's first response ends the connection.
+    /// The streams of HTTP/2. HTTP/1 needs no such limit, because the first response to a stranger
+    /// ends the connection.
     streams: usize,
 }
 

@@ -45,15 +45,16 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// A token stays valid on a connection that has used it last. Some clients never log in again,
-    /// because etcd prolongs a token with each use.
+    /// Checks a token. The last token that this connection has used does not expire on it. etcd
+    /// prolongs a token with each use, so some clients never log in again.
     pub(crate) fn admit(&mut self, token: &[u8], rules: &Rules<'_>) -> Result<(), TokenError> {
         if self.latest.as_ref().is_some_and(|latest| latest.ct_eq(token).into()) {
             Transition::TokenIsKnown.note();
             return Ok(());
         }
         let claims = token::verify(token, rules.cluster, rules.users).ok_or(TokenError::Invalid)?;
-        // If the connection has used an earlier password of this user, it must still be closed.
+        // We keep the first verifier that the connection has used for this user, so that the
+        // connection is still closed if that earlier password was changed.
         self.users.entry(claims.name).or_insert(claims.verifier);
 
         // A token from the future counts as old, or a wrong clock at its issuer would prolong it.

@@ -44,7 +44,8 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// A host can choose among all loopback addresses, and among those of its site's IPv6 /48.
+    /// Treats all loopback addresses as one source, and likewise each IPv6 /48, because a guesser
+    /// could otherwise change its address for every attempt.
     pub(crate) fn host(address: IpAddr) -> Source {
         Source::Host(match address.to_canonical() {
             address if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
@@ -216,7 +217,7 @@ impl Logins {
 
     fn on_turn(&mut self, id: LoginId) {
         let login = &self.open[&id];
-        // At each turn, another instance may have brought the same password meanwhile.
+        // While this login waited, another one may have proved the same password right.
         if let Some(key) = self.known_key(&login.attempt) {
             Transition::LoginNeedsNoHash.note();
             return self.end(id, Ok(key));
@@ -269,7 +270,8 @@ impl Logins {
         self.remove(id);
     }
 
-    /// Even a login that was not hashed has been compared with the known password, so it pauses, too.
+    /// Ends a login with a failure, and holds up its name's queue for a while. That includes a
+    /// login that was never hashed, which has still tested a guess against the known password.
     fn fail(&mut self, id: LoginId, failure: Failure) {
         self.open.get_mut(&id).expect("it is in a queue").stage = Stage::Pausing;
         self.first.extend(self.hasher.leave(id));

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A failure is repeated in the log, because the operator may believe that a user is locked out.
+/// A failed load is repeated after this many polls, and logged again each time. The operator might
+/// otherwise believe that a removed user is locked out.
 const POLLS_BETWEEN_ATTEMPTS: u32 = 60;
 
 /// Differs after any change of a file, its permissions, or a link that leads to it.

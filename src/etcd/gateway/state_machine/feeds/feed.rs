@@ -72,12 +72,12 @@ pub(crate) enum Missing {
 pub(crate) struct Feed {
     keys: KeyRange,
     limits: Limits,
-    /// All later changes, up to `through`, are here.
+    /// The feed has all changes after this revision, up to `through`.
     after: u64,
     through: u64,
     changes: VecDeque<Change>,
     bytes: usize,
-    /// The revision that was last seen to be the oldest, and its memory.
+    /// The oldest revision and its memory, cached so that `evict` need not add it up each time.
     oldest: (u64, usize),
     previous: PreviousValues,
     subscribers: Subscribers,
@@ -123,7 +123,8 @@ impl Feed {
         }
     }
 
-    /// Returns whether that watch must start again, for other previous values.
+    /// Updates the keys for which the feed fetches previous values. Returns whether they have
+    /// changed, in which case the feed's watch in the cluster must start again.
     pub(super) fn update_previous(&mut self) -> bool {
         let wanting = self.subscribers.all().filter(|subscriber| subscriber.wants_previous);
         self.previous.update(wanting.map(|subscriber| &subscriber.keys), self.through)

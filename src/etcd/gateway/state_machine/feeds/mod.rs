@@ -28,7 +28,7 @@ use std::mem::take;
 /// Time between two checks whether a feed is still used, or needs other previous values.
 const UPDATE_INTERVAL: Span = Span::seconds(1);
 
-/// The first check waits for the watch that has started the feed.
+/// Delay of a new feed's first update, by which time the watch that needed the feed has subscribed.
 const FIRST_UPDATE: Span = Span::milliseconds(10);
 
 /// Minimum lifetime of a feed, so that short watches share it.
@@ -40,8 +40,8 @@ pub(super) struct FeedId(u64);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Following,
-    /// It has asked for other previous values. That loses what has arrived of the next revision, so
-    /// it does not do so again before it has got a reply.
+    /// The feed has restarted its watch in the cluster. A restart loses what has arrived of the
+    /// next revision, so the feed does not restart for other previous values before a reply.
     Resubscribed,
     /// Its next changes were compacted. It waits for a check, to go on from the latest revision.
     Overtaken,
@@ -133,7 +133,7 @@ impl Feeds {
         let Some(Running { feed, stage, .. }) = self.running.get_mut(&id) else { return };
         match event {
             Event::Timer => self.on_timer(id, context),
-            // Its check may end after that.
+            // A revision check that the feed has requested may end after the feed was forbidden.
             _ if feed.is_forbidden() => {}
             Event::Reply(Reply::Changes(changes, through)) => {
                 *stage = Stage::Following;

@@ -83,7 +83,8 @@ impl Health {
     pub(super) fn on_observation(&mut self, observation: &Observation, context: &mut Context) {
         self.detector.on_tick(observation.committee, &observation.members);
 
-        // The applications may be idle or refused. Without any request, a false outage would last.
+        // An inquiry can reveal that the quorum is fine, for example under new members. We send it
+        // ourselves, because the applications may be idle, or refused during the supposed outage.
         let may_inquire = context.now >= self.next_inquiry && !context.is_asking(Actor::Inquiry);
         if self.detector.is_in_doubt() && may_inquire {
             Transition::QuorumIsInDoubt.note();
@@ -103,7 +104,8 @@ impl Health {
         self.last_part = last_part;
         context.stalls.on_second(is_receiving, observation.page_seconds());
 
-        // A stalled watch would not tell the latest revision, and the applications may send nothing.
+        // To judge a stall we need the cluster's latest revision. We ask for it, because a stalled
+        // watch does not report it, and the applications may send no requests.
         if context.stalls.has_watches() && !context.is_asking(Actor::Stalls) {
             context.ask(Actor::Stalls, Question::Reached);
         }
@@ -137,8 +139,8 @@ impl Health {
         }
     }
 
-    /// Answers a health check, or lets it wait for a probe. That outlives a caller that gives up, so
-    /// that the next caller does not start another one.
+    /// Answers a health check, or lets it wait for a probe. The probe continues if its caller gives
+    /// up, so that the next caller does not start another one.
     pub(super) fn check(&mut self, call: CallId, context: &mut Context) -> Next {
         let is_recent = |ended: Instant| context.now.since(ended) < PROBE_VALIDITY;
         let condition = match self.last_probe {

@@ -23,7 +23,7 @@ enum Kind {
 /// When an outage ends a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Patience {
-    /// At once. Such a call does not even begin in one.
+    /// At once. During an outage, such a call is refused before it begins.
     None,
     /// When it has taken the gateway's timeout. Each request to the cluster has that timeout, but a
     /// call may wait for those of others first. With a quorum, a call that needs many requests may take
@@ -39,7 +39,7 @@ pub(crate) struct Exposure {
     pub(crate) patience: Patience,
     /// Whether an outage also ends the stream of its response.
     pub(crate) ends_stream: bool,
-    /// Whether it may leave a change behind, as long as its method knows no better.
+    /// Whether the call may leave a change behind. Its method can correct this while it runs.
     pub(crate) may_have_effect: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Notices that the gateway's watches have stalled, so that its health checks fail.
 //!
-//! It looks only at the symptom: the cluster has a later revision, and a watch of the gateway in
-//! the cluster gets no closer to it. An idle cluster has no later revision. Slow applications play
-//! no role, because the gateway's own watches do not wait for them.
+//! We look only at the symptom: the cluster has a later revision, and a watch of the gateway in the
+//! cluster gets no closer to it. An idle cluster has no later revision. Slow applications cause no
+//! stall, because a watch is tracked only while it waits for the cluster.
 
 use crate::state_machine::context::Actor;
 use crate::state_machine::transitions::Transition;
@@ -68,8 +68,9 @@ impl Stalls {
         self.is_stalled
     }
 
-    /// A large frame that is arriving may be the next page. But a faulty replica can send parts all the
-    /// time, so they explain no wait above `max_seconds`.
+    /// Counts a second for each watch that is behind. A large frame that is arriving may be the
+    /// next page, so it excuses the wait. But a faulty replica can send parts of frames for ever,
+    /// so a watch that has waited for `max_seconds` is stalled anyway.
     pub(super) fn on_second(&mut self, is_receiving: bool, max_seconds: u64) {
         self.is_stalled = false;
         for watch in self.watches.values_mut().filter(|watch| watch.through < self.reached) {

@@ -36,7 +36,7 @@ impl Trigger {
             return false;
         };
 
-        // If the feed cannot tell, only the keys themselves can.
+        // If the feed lacks these changes, we end the wait, so that the caller reads the keys.
         let found = feeds.get(feed).changes(&self.keys, self.after + 1).ok();
         let Some(unchanged) = found.filter(|found| found.changes.is_empty()) else { return true };
         feeds.subscribe(subscriber, feed, self.keys.clone(), unchanged.through + 1, false);

@@ -17,7 +17,7 @@ pub(in crate::state_machine) struct Observer {
     call: CallId,
     name: Bytes,
     is_stream: bool,
-    /// When the key that was sent last had been modified.
+    /// The mod revision of the leader's key that we sent last.
     sent: Option<u64>,
     /// None while it reads the first key.
     trigger: Option<Trigger>,

@@ -33,8 +33,8 @@ enum Readers {
 /// The turns within this gateway, by the name of the lock.
 #[derive(Default)]
 pub(crate) struct Queues {
-    /// Requests with one lease share a key. One that is given up could otherwise delete the key of
-    /// the next.
+    /// Requests with the same name and lease share a key, so they run one at a time. An abandoned
+    /// request could otherwise delete the key that the next one relies on.
     leases: Turns<(Bytes, LeaseId), CallId>,
     readers: Turns<(Bytes, Readers), CallId>,
 }
@@ -121,7 +121,8 @@ impl Waiter {
                     },
                 );
             }
-            // The key may still be created. But in a long outage, such requests must not pile up.
+            // The write may still create the key, so we wait for it in order to delete the key. The
+            // timer keeps abandoned requests from piling up in a long outage.
             (Stage::Entering { is_abandoned }, Event::Abandoned) => {
                 *is_abandoned = true;
                 context.set_timer(actor, context.limits.timeout);
@@ -150,7 +151,7 @@ impl Waiter {
                 self.on_place(place, shared)
             }
             (Stage::Behind(_), Event::FeedFound | Event::Woken(_)) => self.await_change(shared),
-            // It waits out an outage, in which its lease may end.
+            // A waiter outlasts an outage, but its lease may not, so it reads its place again.
             (Stage::Behind(_), Event::Failed(error)) if !errors::is_final(&error) => {
                 self.read_place(Readers::Woken, shared)
             }
@@ -225,13 +226,14 @@ impl Waiter {
         if self.entry().is_new {
             self.delete_key(None, context);
         } else {
-            // An earlier request with this lease may have got the lock, but not as long as another
-            // key is before this one.
+            // The key existed before this request, so an earlier request with this lease may hold
+            // the lock through it. We may delete it only while another key is ahead in the queue.
             self.ask_for_place(context);
         }
     }
 
-    /// Each request writes the key. So no later one relies on it if it has not changed since.
+    /// Deletes the key, unless it was written after this request's own write. Every request writes
+    /// the key, so an unchanged key shows that no later request relies on it.
     fn delete_key(&self, condition: Option<Compare>, context: &mut Context) {
         let QueueEntry { key, revision, .. } = self.entry();
         let block = Block {

@@ -94,7 +94,7 @@ pub(super) enum Lookup {
     Miss,
 }
 
-/// All data belongs to one active period, and goes with it.
+/// The states of the mirror. Only `Active` holds data, so stopping drops all of it.
 pub(super) enum Mirror {
     Stopped,
     /// Waits for a feed with the keys of this read.

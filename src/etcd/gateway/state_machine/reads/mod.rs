@@ -1,4 +1,5 @@
-//! The way of a read: from its check to the [mirror](super::mirror), or else to the cluster.
+//! Answers a read: it waits for a [revision check](super::checks), and then takes its keys from the
+//! [mirror](super::mirror), or else from the cluster.
 
 mod scan;
 mod select;
@@ -31,7 +32,8 @@ pub(crate) enum ReadKind {
     Serializable,
     /// Linearizable, and answered in parts, unless it only counts, or has an order or a filter.
     Streamed,
-    /// A part of a transaction, for which this revision is the latest.
+    /// A read within an executed transaction. It treats this revision as the latest, and so needs
+    /// no revision check.
     AsOf(u64),
 }
 
@@ -67,11 +69,11 @@ impl RangeAnswer {
     }
 }
 
-/// How a read tries to use the mirror. Each attempt may follow the one before it.
+/// The ways in which a read tries to use the mirror. After a miss, it may try the next one.
 enum Attempt {
     WithRecentCheck,
     Whole,
-    /// For a limited list whose items may be in the mirror, although later keys of its range are not.
+    /// Looks up only the beginning of the range, which may be enough for a list with a limit.
     FirstKeys(KeyRange),
 }
 
@@ -79,7 +81,7 @@ enum Stage {
     Checking,
     AwaitingChanges(Attempt, Check),
     Scanning(Box<Scan>),
-    /// Loads this range into the mirror, before it starts again.
+    /// After a compaction, the read loads this range into the mirror and then starts again.
     Filling(Box<Range>),
 }
 
@@ -93,7 +95,8 @@ pub(super) struct Read {
 
 impl Read {
     pub(super) fn new(call: CallId, range: Range, kind: ReadKind) -> Read {
-        // An order needs all items first, and with a filter, the scan reads one beyond the limit.
+        // Some reads cannot be streamed. A count has no items, sorting needs all items first, and
+        // with a filter, the scan fetches one item beyond the limit, which must not be sent.
         let has_one_part =
             range.content == Content::Count || range.sort.is_some() || range.filter.is_some();
         let kind = match kind {
@@ -203,7 +206,8 @@ impl Read {
                 shared.feeds.await_news(self.call);
                 self.wait(Stage::AwaitingChanges(attempt, check))
             }
-            // Keys may have been deleted while we waited.
+            // The first keys are enough only if they exceed the limit. We check that again, because
+            // some may have been deleted while we waited for the feed.
             (Lookup::Hit(excerpt), Attempt::FirstKeys(_))
                 if excerpt.count() > u64::from(self.range.limit) =>
             {
@@ -214,8 +218,8 @@ impl Read {
                 if self.may_hold(&excerpt, shared) =>
             {
                 Transition::ReadHits.note();
-                // The items are unchanged up to `through`, which may be later than the check. The
-                // header must not name a revision below one of theirs.
+                // The mirror may be ahead of the check. The header then names the mirror's
+                // revision, because it must not be lower than the mod revision of any item.
                 let revision = excerpt.through.max(latest);
                 let range = self.range.clone();
                 let items = Items::Mirrored(excerpt);
@@ -230,7 +234,8 @@ impl Read {
         }
     }
 
-    /// The client of a stream may stop receiving, so a stream holds only one part.
+    /// Whether the read may take this excerpt as its whole answer. A streamed read may only if the
+    /// excerpt fits into one part, because a caller that stops receiving would hold on to it.
     fn may_hold(&self, excerpt: &Excerpt, shared: &Shared) -> bool {
         let mut sizes = excerpt.sizes(&self.range).map(|bytes| size_of::<KeyValue>() + bytes);
         self.kind != ReadKind::Streamed
@@ -258,14 +263,15 @@ impl Read {
         self.wait(Stage::Scanning(scan))
     }
 
-    /// A stream may have sent items of the old revision already.
+    /// Whether the read may start again at a newer revision. It may not if its caller chose the
+    /// revision, or if it is streamed and so may have sent items of the old revision already.
     fn may_restart(&self) -> bool {
         self.range.revision == 0
             && matches!(self.kind, ReadKind::Linearizable | ReadKind::Serializable)
     }
 
-    /// A compaction has overtaken a long list. The next one could do that again, so we first load the
-    /// keys into the mirror, which needs no history.
+    /// Starts again after the revision of a long list was compacted between two pages. That could
+    /// happen to every attempt, so we first load the keys into the mirror, which needs no history.
     fn restart(&mut self, shared: &mut Shared) -> Next {
         if self.restarts == MAX_RESTARTS {
             Transition::ReadIsOvertakenTooOften.note();

@@ -105,13 +105,15 @@ impl Scan {
         self.unlisted = page.next.filter(|_| limit == 0 || self.listed < limit);
     }
 
-    /// The last items go with the header and the count.
+    /// Takes the items for the next part of a stream. The last items stay, because they are sent
+    /// together with the header and the count.
     pub(super) fn take_items_unless_last(&mut self) -> Option<Vec<KeyValue>> {
         (self.unlisted.is_some() && !self.items.is_empty()).then(|| take(&mut self.items))
     }
 
     pub(super) fn into_answer(self, range: Range) -> RangeAnswer {
-        // A further page proves nothing: it may begin with a key that did not exist at this revision.
+        // We use the count to tell whether there are more items. A page's `next` does not prove
+        // that, because it may name a key that did not exist at this revision.
         let has_more =
             range.content != Content::Count && range.filter.is_none() && self.count > self.listed;
         let items = Items::Scanned { items: self.items, count: self.count, has_more };

@@ -86,7 +86,8 @@ impl Stream {
         let Shared { history_readers, context, .. } = shared;
         let was_watching = history_readers.open.contains(&actor);
 
-        // A client may stop receiving. Such clients must not hold all places.
+        // A reader stays open until its client has taken the changes, which a client may never do.
+        // So once half of the places are in use, we close each reader as soon as it replies.
         let is_crowded = history_readers.open.len() >= context.limits.history_readers / 2;
         if is_crowded || !matches!(event, Event::Reply(Reply::Changes(..))) {
             history_readers.close(actor, context);

@@ -30,7 +30,7 @@ impl Progress {
         self.sent = self.sent.max(revision);
     }
 
-    /// The report must cover all that this gateway has told so far.
+    /// Notes a request for a report, which must reach the highest revision in any response so far.
     pub(super) fn on_request(&mut self, context: &Context) {
         // An open request keeps its revision. Otherwise, steady writes could put off the report for
         // ever.

@@ -11,7 +11,8 @@ use crate::state_machine::transitions::Transition;
 use std::collections::VecDeque;
 use tonic::Status;
 
-/// Requests that have arrived together. Their check goes with them, so no later one can use it.
+/// Requests that have arrived together. They keep the result of their revision check in `latest`,
+/// so that a later request cannot use a check that was sent before it arrived.
 #[derive(Default)]
 pub(super) struct Requests {
     pub(super) waiting: VecDeque<WatchRequest>,

@@ -54,14 +54,15 @@ impl Watcher {
         if request.start_revision < 0 {
             return Err(errors::compacted());
         }
-        // Here, no key stands for the lowest one.
+        // In a watch, unlike in other requests, an empty key is valid and means the lowest key.
         let first =
             if request.key.is_empty() { b"\0".as_slice().into() } else { request.key.clone() };
         let keys = convert::keys(&first, &request.range_end)?;
         if keys.is_empty() {
             return Err(Status::invalid_argument("mvcc: watcher range is empty"));
         }
-        // A feed that exists already would not ask the cluster.
+        // We validate the range here, because a watch that joins an existing feed never sends its
+        // range to the cluster.
         KvOperation::CheckRead(keys.clone())
             .check()
             .map_err(|refusal| errors::of(&Error::Refused(refusal)))?;
