@@ -102,7 +102,7 @@ pub fn is_refused<T>(responses: &Responses<T>, committee: Committee) -> bool {
 }
 
 /// The bytes that count against the quota of a client's party, as far as a correct replica confirms
-/// them. `None` if no such quota applies to the client, or if too few replicas respond in time.
+/// them, or 0 if no such quota applies to the client. `None` if no quorum responds in time.
 pub async fn party_bytes(client: &Client, timeout: Duration) -> Option<u64> {
     let epoch = current_epoch(client);
     let committee = epoch.committee();
@@ -112,8 +112,13 @@ pub async fn party_bytes(client: &Client, timeout: Duration) -> Option<u64> {
     let answers: Responses<Timed<NodeStatus>> =
         survey.ask(ClientQuery::Status, Duration::from_millis(200)).await;
     let of_members = answers.into_iter().filter(|(id, _)| committee.has(*id));
-    let reported = of_members.filter_map(|(_, answer)| answer.ok()?.response.party_bytes);
-    highest_credible(reported, committee.faults())
+    let statuses = of_members.filter_map(|(_, answer)| answer.ok());
+    let reported = Vec::from_iter(statuses.map(|status| status.response.party_bytes.unwrap_or(0)));
+    // With fewer responses, a faulty replica's low number could be the credible one.
+    if reported.len() < committee.quorum() {
+        return None;
+    }
+    highest_credible(reported.into_iter(), committee.faults())
 }
 
 /// Asks every replica for its status or its evidence.

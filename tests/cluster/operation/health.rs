@@ -207,6 +207,12 @@ async fn health_checks_agree_at_the_quota_and_leave_an_exempt_client_alone() {
         .await;
         let (of_exempt, _) = start_gateway(cluster.client_builder(1)).await;
         wait_for_page(of_exempt, "/health", 200, "true").await;
+
+        // The alarm also ends when the client itself becomes exempt.
+        expect_exit(&cluster.layout, 0, &restrict.replace("rw:a/", "rw:"));
+        wait_for_page(gateway, "/health", 200, "true").await;
+        expect_exit(&cluster.layout, 0, restrict);
+        wait_for_page(gateway, "/health", 503, "NOSPACE").await;
         gateway
     };
 

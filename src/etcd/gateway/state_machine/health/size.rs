@@ -23,7 +23,7 @@ pub(crate) struct Size {
     pub(crate) data_bytes: u64,
     pub(crate) quota_bytes: u64,
     /// Whether the party of the gateway's client has used up its own quota within the store.
-    /// `None` if too few replicas have said so in time, or if no such quota applies.
+    /// `None` if too few replicas have answered in time.
     pub(crate) is_party_full: Option<bool>,
 }
 
