@@ -46,7 +46,6 @@ impl Target {
 /// The occasion on which a behaviour deviates. Until then, its replica is a correct one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Trigger {
-    AnyMessage,
     /// It picks messages at random, or acts with its periodic status.
     Chance,
     Write,
@@ -86,7 +85,6 @@ impl Trigger {
     /// What a test must do. Completes the phrase "to trigger it,".
     pub fn advice(self) -> &'static str {
         match self {
-            Trigger::AnyMessage => "send any request",
             Trigger::Chance => "keep writing until it has deviated: it does so only now and then",
             Trigger::Write => "send a write",
             Trigger::Prepare => "send a write while it is a backup; replica 0 is the first primary",

@@ -4,10 +4,10 @@ use quorate_byzantine::{Behaviour, BehaviourKind};
 use quorate_core::sync::{Mutex, ignore_poison};
 use quorate_core::types::Digest;
 use quorate_kv::KvOperation;
-use quorate_message::{Command, Reply, Request, ToClient};
+use quorate_message::{Batch, BatchItem, Command, Reply, Request, ToClient};
 use quorate_state::{NumberStatus, State, clients};
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, MutexGuard};
 
 /// The time during which one replica has one behaviour. It may span several restarts.
@@ -15,7 +15,6 @@ pub struct Attack {
     /// `None` for a behaviour that is not built in.
     pub(crate) kind: Option<BehaviourKind>,
     pub(crate) create: CreateBehaviour,
-    has_deviated: AtomicBool,
     /// The deviations that the application has met.
     met: AtomicU64,
 }
@@ -24,12 +23,7 @@ pub(crate) type CreateBehaviour = Arc<dyn Fn() -> Box<dyn Behaviour> + Send + Sy
 
 impl Attack {
     pub(crate) fn new(kind: Option<BehaviourKind>, create: CreateBehaviour) -> Arc<Attack> {
-        Arc::new(Attack {
-            kind,
-            create,
-            has_deviated: AtomicBool::new(false),
-            met: AtomicU64::new(0),
-        })
+        Arc::new(Attack { kind, create, met: AtomicU64::new(0) })
     }
 
     /// An attack with a built-in behaviour.
@@ -37,16 +31,8 @@ impl Attack {
         Attack::new(Some(kind), Arc::new(kind.create))
     }
 
-    pub(crate) fn note_deviation(&self) {
-        self.has_deviated.store(true, Ordering::Relaxed);
-    }
-
     pub(crate) fn add_met(&self, deviations: u64) {
         self.met.fetch_add(deviations, Ordering::Relaxed);
-    }
-
-    pub(crate) fn has_deviated(&self) -> bool {
-        self.has_deviated.load(Ordering::Relaxed)
     }
 
     pub(crate) fn met(&self) -> u64 {
@@ -124,22 +110,23 @@ impl Drop for Suspension {
     }
 }
 
-/// How many of the application's operations a replica remembers, to recognise its answers to them.
+/// How many digests a replica remembers, to recognise the messages that concern the application.
 const MAX_REMEMBERED: usize = 8_192;
 
 /// Decides which of a replica's deviations the application has met.
 ///
-/// A deviation counts only if the application is there both before and after it. One that comes too
-/// early proves nothing: a primary that equivocates over a test's set-up is replaced before the
-/// application has sent anything. Neither does one that comes after the application's last answer.
+/// A deviation counts if its message is about the application's operations or their batch, or if the
+/// application is there both before and after it. One that comes earlier proves nothing: a primary
+/// that equivocates over a test's set-up is replaced before the application has sent anything.
+/// Neither does one that comes later.
 #[derive(Default)]
 pub(crate) struct Audience {
-    /// The digests of the application's latest operations and reads.
-    operations: VecDeque<Digest>,
+    /// The digests of the application's latest operations, reads and batches.
+    digests: VecDeque<Digest>,
     /// The application's latest request, until this replica has executed it.
     awaited: Option<Request>,
     /// The deviations since the application was last here, which will count if it comes back.
-    /// `None` before its first request, and after the request of somebody else.
+    /// `None` before its first request, and after an administrator's command.
     since_last_visit: Option<u64>,
     met: u64,
 }
@@ -167,8 +154,21 @@ impl Audience {
             }
             self.awaited = Some(request.clone());
             self.on_visit();
-        } else if self.awaited.is_none() {
+        } else if self.awaited.is_none()
+            && request.operations.iter().any(|bytes| Command::is_one(bytes))
+        {
             self.since_last_visit = None;
+        }
+    }
+
+    pub(crate) fn on_batch(&mut self, batch: &Batch, state: &State) {
+        for item in batch.items() {
+            if let BatchItem::Request(request) = item {
+                self.on_request(&request.body, state);
+                if request.body.operations.iter().any(|operation| is_of_application(operation)) {
+                    self.remember(batch.digest());
+                }
+            }
         }
     }
 
@@ -184,14 +184,12 @@ impl Audience {
         let is_for_application = match answer {
             ToClient::Reply(Reply { operation, .. })
             | ToClient::Tentative(Reply { operation, .. }, _)
-            | ToClient::ReadAnswer { operation, .. } => {
-                self.operations.iter().rev().any(|known| known == operation)
-            }
+            | ToClient::ReadAnswer { operation, .. } => self.knows(*operation),
             // A gateway follows the store by itself, but it passes the changes on.
             ToClient::Page(page) => !page.events.is_empty(),
             ToClient::Receipt(..) | ToClient::Ledger(..) => true,
             // The other messages only help a client to reach the replicas.
-            _ if is_deviation => return self.on_deviation(),
+            _ if is_deviation => return self.on_deviation(None),
             _ => false,
         };
         if is_for_application {
@@ -200,9 +198,10 @@ impl Audience {
         }
     }
 
-    /// Notes a deviation that is not an answer to a client.
-    pub(crate) fn on_deviation(&mut self) {
-        if self.awaited.is_some() {
+    /// Notes a deviation that is not an answer to a client. If it has changed a vote, `batch` is the
+    /// one that a correct replica would have voted for.
+    pub(crate) fn on_deviation(&mut self, batch: Option<Digest>) {
+        if self.awaited.is_some() || batch.is_some_and(|digest| self.knows(digest)) {
             self.met += 1;
         } else if let Some(deviations) = &mut self.since_last_visit {
             *deviations += 1;
@@ -213,11 +212,15 @@ impl Audience {
         self.met += self.since_last_visit.replace(0).unwrap_or(0);
     }
 
-    fn remember(&mut self, operation: Digest) {
-        if self.operations.len() == MAX_REMEMBERED {
-            self.operations.pop_front();
+    fn knows(&self, digest: Digest) -> bool {
+        self.digests.iter().rev().any(|known| *known == digest)
+    }
+
+    fn remember(&mut self, digest: Digest) {
+        if self.digests.len() == MAX_REMEMBERED {
+            self.digests.pop_front();
         }
-        self.operations.push_back(operation);
+        self.digests.push_back(digest);
     }
 }
 

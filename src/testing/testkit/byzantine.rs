@@ -13,9 +13,8 @@ use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, View};
 use quorate_kv::{KvOutcome, KvResult};
 use quorate_message::{
-    ActiveEpoch, BatchItem, Commit, LedgerResponse, NewView, PeerMessage, PrePrepare, Prepare,
-    ReplyOutcome, Request, Signed, ToClient, Verified, VerifiedClientMessage, VerifiedPeerMessage,
-    ViewChange,
+    ActiveEpoch, Commit, LedgerResponse, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome,
+    Request, Signed, ToClient, Verified, VerifiedClientMessage, VerifiedPeerMessage, ViewChange,
 };
 use quorate_net::Directory;
 use quorate_node::internal::Interceptor;
@@ -215,11 +214,7 @@ impl Role {
             && let VerifiedPeerMessage::Propose(_, batch) = &**message
             && let Some(batch) = batch.clone().exempt()
         {
-            for item in batch.items() {
-                if let BatchItem::Request(request) = item {
-                    self.audience.on_request(&request.body, state);
-                }
-            }
+            self.audience.on_batch(&batch, state);
         }
         self.count_met();
     }
@@ -278,7 +273,10 @@ impl Sender {
             successes => successes > earlier_successes,
         };
         if has_deviated {
-            self.deviate(format!("dropped, delayed or reordered a request of client {client}"));
+            self.deviate(
+                None,
+                format!("dropped, delayed or reordered a request of client {client}"),
+            );
         }
 
         if !handled.is_empty() {
@@ -301,7 +299,7 @@ impl Sender {
         self.replica.wakes_at = behaviour.next().unwrap_or(Instant(u64::MAX));
         for (to, message) in delayed {
             let sent = [describe_message(&message)];
-            self.deviate(describe_change(&format!("replica {to}"), "nothing", &sent));
+            self.deviate(None, describe_change(&format!("replica {to}"), "nothing", &sent));
             send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
         }
         self.take_postponed(None);
@@ -315,12 +313,21 @@ impl Sender {
         send: &mut dyn FnMut(Outgoing),
     ) {
         self.replica.remember(&message);
+        // A replica whose start query gets lost never votes, and so could not attack any request.
+        if matches!(message, PeerMessage::StartQuery(_)) {
+            return send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
+        }
         let outbound = Outbound { sender: &mut self.replica, to, message: message.clone() };
         let sent = self.role.as_mut().expect("it is byzantine").behaviour.on_send(outbound);
         if sent.as_slice() != [message.clone()] {
             let sent: Vec<String> = sent.iter().map(describe_message).collect();
             let honest = describe_message(&message);
-            self.deviate(describe_change(&format!("replica {to}"), &honest, &sent));
+            let batch = match &message {
+                PeerMessage::Prepare(vote) => Some(vote.body.digest),
+                PeerMessage::Commit(vote) => Some(vote.body.digest),
+                _ => None,
+            };
+            self.deviate(batch, describe_change(&format!("replica {to}"), &honest, &sent));
         }
         for message in sent {
             send(Outgoing::Peer(To::Peer(to), epoch, Box::new(message)));
@@ -365,16 +372,15 @@ impl Sender {
     }
 
     /// Counts a deviation that no client sees directly.
-    fn deviate(&mut self, description: String) {
+    fn deviate(&mut self, batch: Option<Digest>, description: String) {
         let role = self.role.as_mut().expect("it is byzantine");
-        role.audience.on_deviation();
+        role.audience.on_deviation(batch);
         role.count_met();
         self.report(description);
     }
 
-    /// Notes a deviation, and logs it if it is one of the first.
+    /// Logs a deviation if it is one of the first.
     fn report(&mut self, description: String) {
-        self.role.as_ref().expect("it is byzantine").attack.note_deviation();
         if self.logged < MAX_LOGGED {
             self.logged += 1;
             tracing::warn!("{DEVIATION}{description}");

@@ -113,12 +113,10 @@ impl Cluster {
         }
         for id in self.ids() {
             // We also wait for byzantine replicas, because a primary that is still starting would
-            // be replaced before it could misbehave. But a replica that already misbehaves may
-            // never become ready, so we stop waiting at its first deviation.
-            let has_deviated = |faults: &CurrentFaults| {
-                faults.attack.as_ref().is_some_and(|attack| attack.has_deviated())
-            };
-            self.wait_ready_or(id, || self.has_fault(id, has_deviated)).await?;
+            // be replaced before it could misbehave. But one that is silent may never become ready,
+            // so it is enough that it votes.
+            let is_corrupt = self.has_fault(id, |faults| faults.attack.is_some());
+            self.wait_ready_or(id, |status| is_corrupt && status.is_voting()).await?;
         }
         Ok(())
     }
@@ -284,16 +282,16 @@ impl Cluster {
 
     /// Waits until a replica serves clients.
     pub async fn wait_ready(&self, id: u16) -> Result<(), ClusterError> {
-        self.wait_ready_or(id, || false).await
+        self.wait_ready_or(id, |_| false).await
     }
 
     async fn wait_ready_or(
         &self,
         id: u16,
-        is_excused: impl Fn() -> bool,
+        is_excused: impl Fn(&NodeStatus) -> bool,
     ) -> Result<(), ClusterError> {
         let reasons = |status: &NodeStatus| status.not_ready_reasons(self.quorum());
-        match self.wait_for(id, |status| reasons(status).is_empty() || is_excused()).await {
+        match self.wait_for(id, |status| reasons(status).is_empty() || is_excused(status)).await {
             Err(ClusterError::Timeout(status)) => {
                 let why = reasons(&status).iter().map(ToString::to_string).collect();
                 Err(ClusterError::NotReady { id, why })

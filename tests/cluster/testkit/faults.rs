@@ -88,6 +88,8 @@ async fn attack_on_other_replicas_counts_only_if_the_application_goes_on() -> Te
     is_on.store(true, Relaxed);
     cluster.wait_for(2, |_| dropped.load(Relaxed) > 3).await?;
     is_on.store(false, Relaxed);
+    // A health check neither makes the attack count, nor hides it.
+    quorate_client::internal::order_probe(client.client()).await?;
     assert_eq!(cluster.deviations(2), 0);
 
     client.put("price", "43").await?;
@@ -339,4 +341,15 @@ async fn resumed_watch_repeats_the_events_of_an_incomplete_revision() -> TestRes
     let mut resumed = client.watch_after(KeyRange::all(), watch.revision());
     assert_eq!(resumed.next().await?.revision, written.revision);
     Ok(cluster.shutdown().await?)
+}
+
+/// The write is over so soon that no periodic message falls into it, so only its votes can count.
+#[tokio::test]
+async fn single_write_meets_a_silent_replica() -> TestResult {
+    for _ in 0..3 {
+        let cluster = parties().byzantine(2, "silent").start().await?;
+        cluster.key_value().await?.put("price", "42").await?;
+        cluster.shutdown().await?;
+    }
+    Ok(())
 }

@@ -121,8 +121,7 @@ async fn follow_advice(BehaviourKind { name, trigger, .. }: BehaviourKind) -> Te
 async fn send_requests(client: &KeyValueClient, trigger: Trigger) -> TestResult {
     match trigger {
         Trigger::Race | Trigger::StateTransfer | Trigger::EpochChange => {}
-        Trigger::AnyMessage
-        | Trigger::Write
+        Trigger::Write
         | Trigger::Prepare
         | Trigger::Reply
         | Trigger::ProposalForFirstClient

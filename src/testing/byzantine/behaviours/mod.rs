@@ -50,18 +50,18 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         };
     }
     vec![
-        role!("silent", Network, AnyMessage, "sends nothing", Stateless(network::silent)),
+        role!("silent", Network, Write, "sends nothing", Stateless(network::silent)),
         role!(
             "selective",
             Network,
-            AnyMessage,
+            Write,
             "sends to half of the replicas only",
             Stateless(network::selective)
         ),
         role!(
             "repeater",
             Network,
-            AnyMessage,
+            Write,
             "sends every message three times, and old ones again",
             Stateless(network::repeat)
         ),
@@ -89,7 +89,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!(
             "laggard",
             Network,
-            AnyMessage,
+            Write,
             "sends everything late",
             Delays::all(Span::milliseconds(400))
         ),
@@ -454,7 +454,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!(
             "client-refuser",
             Clients,
-            Reply,
+            Write,
             "refuses client requests for false reasons",
             clients::Refuser
         ),
