@@ -42,6 +42,7 @@ pub fn check() -> Result {
         let selection = format!("--package {client}");
         forbid(client, &selection, |dependency| dependency.name == EXECUTION)?;
     }
+    crate::components::check()?;
     forbid_io_in(Path::new(GATEWAY_STATE_MACHINE))?;
     forbid("the production build", PRODUCTION, |dependency| dependency.is_in(TESTING))?;
     forbid(PROTOCOL, &select_crates_in(PROTOCOL)?, |dependency| {

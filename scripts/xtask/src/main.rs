@@ -4,6 +4,7 @@ mod book;
 mod check;
 mod cluster;
 mod compare;
+mod components;
 mod crates;
 mod dist;
 mod features;

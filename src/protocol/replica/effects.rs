@@ -12,8 +12,8 @@
 pub use super::outgoing::{Outgoing, To};
 
 use crate::chore::Chore;
+use crate::deferred::DeferredAnswer;
 use crate::epoch::voting_keys::StoredKeys;
-use crate::serve::deferred::DeferredAnswer;
 use crate::serve::ledger::ArchiveRead;
 use crate::serve::tentative::ShadowOutcome;
 use bincode::{Decode, Encode};

@@ -1,7 +1,6 @@
 //! Passes each input to the components that it concerns. Any follow-up steps are left to
 //! [`Replica::settle`].
 
-use crate::observation::observe;
 use crate::serve::reads::Query;
 use crate::serve::{clients, ledger};
 use crate::sync::catch_up::send_stable;
@@ -29,29 +28,26 @@ impl Replica {
                 let (proposer, outcome) = self.on_checked(verdict);
                 self.report_rejection(proposer, outcome);
             }
-            Input::Hashed(seq) => self.states.on_hashed(seq),
+            Input::Hashed(seq) => self.core.states.on_hashed(seq),
             Input::Measured(seq, bytes) => {
-                self.sync.lent_states.on_state_measured(seq, bytes, observe!(self), &mut self.out)
+                self.sync.lent_states().on_state_measured(seq, bytes, &self.core, &mut self.out)
             }
             Input::Shadowed(outcome) => {
-                self.tentative.on_shadowed(*outcome, observe!(self), &mut self.out)
+                self.tentative.on_shadowed(*outcome, &self.core, &mut self.out)
             }
             Input::Saved(seq, digest) => {
-                self.states.on_saved(seq, digest);
+                self.core.states.on_saved(seq, digest);
                 self.due.voting = true;
             }
-            Input::NoRoom => self.states.on_no_room(),
-            Input::LogDamaged(seq) => self.states.on_log_damaged(seq),
-            Input::WrongValue => self.states.on_wrong_value(),
-            Input::Reserved(view, up_to) => self.agreement.on_reserved(view, up_to),
-            Input::Disconnected(peer) => self.sync.peers.note_disconnected(peer),
-            Input::Sending(peer) => {
-                self.sync.peers.note_heard(peer, self.now.instant);
-                self.sync.sources.on_sending(peer, self.now.instant);
-            }
+            Input::NoRoom => self.core.states.on_no_room(),
+            Input::LogDamaged(seq) => self.core.states.on_log_damaged(seq),
+            Input::WrongValue => self.core.states.on_wrong_value(),
+            Input::Reserved(view, up_to) => self.core.agreement.on_reserved(view, up_to),
+            Input::Disconnected(peer) => self.sync.on_disconnected(peer),
+            Input::Sending(peer) => self.sync.on_sending(peer, self.core.now),
             Input::HandOver => self.watchdog.on_stopping(),
             Input::Stops => {
-                self.agreement.stop();
+                self.core.agreement.stop();
                 // Saving the state now makes the restart fast, because there is little to replay.
                 // The restart may also be an upgrade, and the new release should not have to
                 // execute old batches exactly as this release did.
@@ -73,10 +69,10 @@ impl Replica {
         epoch: Epoch,
         message: VerifiedPeerMessage,
     ) -> Result<(), Reject> {
-        if from == self.id {
+        if from == self.core.id {
             return Err(Reject::FromSelf);
         }
-        if epoch != self.epoch.number() {
+        if epoch != self.core.epoch.number() {
             // The epoch may have ended while the message was verified.
             return match message {
                 VerifiedPeerMessage::EpochProofs(proofs) => self.on_epoch_proofs(proofs),
@@ -97,14 +93,14 @@ impl Replica {
             VerifiedPeerMessage::Fetch(Fetch::Stable(_)) => true,
             VerifiedPeerMessage::Fetch(_)
             | VerifiedPeerMessage::NextKey(_)
-            | VerifiedPeerMessage::Marker(_) => observe!(self).may_have_data(from),
-            _ => self.epoch.committee().has(from),
+            | VerifiedPeerMessage::Marker(_) => self.core.may_have_data(from),
+            _ => self.core.epoch.committee().has(from),
         };
         if !is_allowed {
             return Err(Reject::NotAMember);
         }
 
-        self.sync.peers.note_heard(from, self.now.instant);
+        self.sync.on_heard(from, self.core.now);
         match message {
             VerifiedPeerMessage::Relay(request) => self.on_relay(from, request),
             VerifiedPeerMessage::TimerReport(report) => self.on_timer_report(from, report),
@@ -131,7 +127,7 @@ impl Replica {
                 Ok(())
             }
             VerifiedPeerMessage::Marker(marker) => {
-                self.sync.on_marker(from, marker, &self.watchdog, observe!(self), &mut self.out);
+                self.sync.on_marker(from, marker, &self.watchdog, &self.core, &mut self.out);
                 Ok(())
             }
             VerifiedPeerMessage::Offer(offer) => self.on_offer(from, &offer),
@@ -139,21 +135,21 @@ impl Replica {
                 self.send_offered(from, sent, &items)
             }
             VerifiedPeerMessage::Fetch(fetch) => {
-                self.sync.on_fetch(from, fetch, observe!(self), &mut self.out)
+                self.sync.on_fetch(from, fetch, &self.core, &mut self.out)
             }
             VerifiedPeerMessage::Batch(batch) => {
                 let download = Download::Batch(batch.digest());
-                self.sync.on_response(from, &download, batch.size(), observe!(self));
+                self.sync.on_response(from, &download, batch.size(), &self.core);
                 self.on_batch(batch)
             }
             VerifiedPeerMessage::Decided(certificate, batch) => {
                 self.on_commit_certificate(from, certificate, batch)
             }
             VerifiedPeerMessage::Part(seq, path, part) => {
-                self.sync.on_part(from, seq, path, part, observe!(self), &mut self.out)
+                self.sync.on_part(from, seq, path, part, &self.core, &mut self.out)
             }
             VerifiedPeerMessage::NoState(seq) => {
-                self.sync.on_no_state(from, seq, observe!(self), &mut self.out)
+                self.sync.on_no_state(from, seq, &self.core, &mut self.out)
             }
             VerifiedPeerMessage::StartQuery(nonce) => self.on_start_query(from, nonce),
             VerifiedPeerMessage::StartAnswer(answer) => self.on_start_answer(from, *answer),
@@ -179,16 +175,14 @@ impl Replica {
 
         // We remember each peer's latest votes, even those that we reject. When the peer restarts,
         // we show them to it, so that it can notice if its disk has lost them (ST-5).
-        if by != self.id {
-            self.sync.peers.store_latest(&vote);
+        if by != self.core.id {
+            self.epochs.keep_peer_vote(&vote);
         }
-        let result = handler(&mut self.agreement, vote).map_err(Reject::from);
+        let result = handler(&mut self.core.agreement, vote).map_err(Reject::from);
 
         // A single vote for a higher view does not prove that the view has begun. The proof is the
         // new-view message, which the voter should have, so we ask the voter for it (VC-13).
-        if matches!(result, Err(Reject::FutureView))
-            && self.sync.peers.try_fetch_view(self.now.instant, self.settings.fetch_timeout)
-        {
+        if matches!(result, Err(Reject::FutureView)) && self.sync.try_fetch_view(&self.core) {
             self.out.send(To::Peer(by), PeerMessage::Fetch(Fetch::NewView(view)));
         }
         result
@@ -207,9 +201,9 @@ impl Replica {
         // lack that checkpoint's certificate, so we send it. We could not tell this from the peer's
         // periodic status message, because an epoch's first checkpoint is reported as stable even
         // before it has a certificate.
-        let is_for_start = seq == self.epoch.start() && seq == self.stable();
+        let is_for_start = seq == self.core.epoch.start() && seq == self.stable();
         if result == Err(Reject::BelowWindow) && from == by && is_for_start {
-            send_stable(by, observe!(self), &mut self.out);
+            send_stable(by, &self.core, &mut self.out);
         }
         result
     }
@@ -219,19 +213,19 @@ impl Replica {
         // withhold our votes on batches that we had already decided. We cast those votes only if a
         // member's status message shows that it has not executed the batches. A status from another
         // view might be outdated and cause needless votes, so we ignore it here.
-        if status.view == self.view() && self.epoch.committee().has(from) {
-            self.agreement.on_peer_progress(status.executed);
+        if status.view == self.view() && self.core.epoch.committee().has(from) {
+            self.core.agreement.on_peer_progress(status.executed);
         }
-        self.sync.on_status(from, status, &self.watchdog, observe!(self), &mut self.out);
-        if from == self.agreement.views().primary() {
+        self.sync.on_status(from, status, &self.watchdog, &self.core, &mut self.out);
+        if from == self.core.agreement.views().primary() {
             // A backup sends the primary the IDs of its waiting requests (an offer), and repeats an
             // offer only if it seems to have been lost. We assume so only if the offer is older
             // than both of the times below. An offer sent after `taken` might still be in transit.
             // An offer sent after `caught_up_at` might have led to a batch that the others have
             // executed and we have not.
-            let taken = self.sync.deliveries.taken(from);
-            let caught_up_at = self.watchdog.caught_up_at(&self.sync.peers, observe!(self));
-            self.mempool.repeat_offers(taken.min(caught_up_at), observe!(self));
+            let taken = self.sync.deliveries().taken(from);
+            let caught_up_at = self.watchdog.caught_up_at(&self.surroundings(), &self.core);
+            self.mempool.repeat_offers(taken.min(caught_up_at), &self.core);
         }
     }
 
@@ -244,10 +238,10 @@ impl Replica {
         batch: Option<Batch>,
     ) -> Result<(), Reject> {
         let seq = certificate.seq();
-        let in_window = self.agreement.require_window(seq);
-        let is_new = seq > self.executed() && observe!(self).executable(seq).is_none();
+        let in_window = self.core.agreement.require_window(seq);
+        let is_new = seq > self.executed() && self.core.executable(seq).is_none();
         if is_new
-            && self.agreement.on_commit_certificate(certificate).is_ok()
+            && self.core.agreement.on_commit_certificate(certificate).is_ok()
             && let Some(batch) = batch
         {
             self.store_batch(batch);
@@ -267,10 +261,9 @@ impl Replica {
         from: ReplicaId,
         certificate: Verified<CheckpointCertificate>,
     ) -> Result<(), Reject> {
-        let is_answer = self.sync.on_stable(from, certificate.seq(), observe!(self));
+        let is_answer = self.sync.on_stable(from, certificate.seq(), &self.core);
         let is_new = self.learn_certificate(certificate);
-        let has_begun =
-            is_answer && self.sync.skip_to_best_checkpoint(observe!(self), &mut self.out);
+        let has_begun = is_answer && self.sync.skip_to_best_checkpoint(&self.core, &mut self.out);
         if is_new || has_begun { Ok(()) } else { Err(Reject::OldCertificate) }
     }
 
@@ -279,36 +272,34 @@ impl Replica {
         from: ClientProcess,
         message: VerifiedClientMessage,
     ) -> Result<(), Reject> {
-        let replica = observe!(self);
+        let core = &self.core;
         let out = &mut self.out;
         match message {
             VerifiedClientMessage::Request(request) => self.on_request(from, request)?,
             VerifiedClientMessage::Read(number, operation) => {
                 self.on_query(from, Query::Read(number, operation))?
             }
-            VerifiedClientMessage::Grant(grant) => {
-                self.reads.on_grant(from, grant, replica, out)?
-            }
+            VerifiedClientMessage::Grant(grant) => self.reads.on_grant(from, grant, core, out)?,
             VerifiedClientMessage::CancelWatch(watch) => self.reads.on_cancel_watch(from, watch),
             VerifiedClientMessage::Session(nonce) => {
-                clients::on_session_query(from, nonce, replica, out)
+                clients::on_session_query(from, nonce, core, out)
             }
             VerifiedClientMessage::Receipt(session, number) => {
-                clients::on_receipt(from, session, number, self.epochs.keys(), replica, out)?
+                clients::on_receipt(from, session, number, self.epochs.keys(), core, out)?
             }
             VerifiedClientMessage::EpochProofs(epoch) => {
                 clients::on_client_epoch_proofs(from, epoch, self.epochs.proofs(), out)?
             }
             VerifiedClientMessage::Confirm(nonce) => {
-                clients::on_confirm(from, nonce, self.epochs.keys(), replica, out)?
+                clients::on_confirm(from, nonce, self.epochs.keys(), core, out)?
             }
             VerifiedClientMessage::Marker(sent, session) => {
                 clients::on_client_marker(from, sent, session, self.mempool.pool(), out)
             }
             VerifiedClientMessage::Ledger(nonce, query) => {
                 let proofs = self.epochs.proofs();
-                let lent_states = &mut self.sync.lent_states;
-                ledger::on_ledger_query(from, nonce, query, proofs, lent_states, replica, out);
+                let lent_states = self.sync.lent_states();
+                ledger::on_ledger_query(from, nonce, query, proofs, lent_states, core, out);
             }
         }
         Ok(())
@@ -321,6 +312,6 @@ impl Replica {
         if self.read_barrier() > Some(self.executed()) {
             self.hasten_status();
         }
-        self.reads.on_query(from, query, observe!(self), &mut self.out)
+        self.reads.on_query(from, query, self.may_answer_reads(), &self.core, &mut self.out)
     }
 }

@@ -23,28 +23,31 @@
 //!
 //! | directory | responsibility | cost of a mistake |
 //! | --- | --- | --- |
-//! | `order/` | the batches and the log of the agreement; execution | a fork |
+//! | `order/` | carrying out what the agreement says: the log, checks of batches, execution | a fork |
+//! | `core/` | the agreement, its batches and the executor; whether the replica may vote | a fork |
 //! | `states/` | the states at checkpoints: signing, saving and deleting them | lost data |
-//! | `epoch/` | restarts, voting keys, membership changes | a fork |
+//! | `epoch/` | voting keys, membership changes, the votes that expose a rolled-back disk | a fork |
 //! | `serve/` | requests, reads, receipts | a wrong answer |
 //! | `sync/` | retransmission, fetches, state transfer | a slow replica |
 //! | `watchdog/` | when to leave a view | a slow cluster |
-//! | `mempool/` | waiting requests, batching, forwarding | a slow client |
+//! | `proposer/` | when the primary proposes a batch | a slow cluster |
+//! | `mempool/` | waiting requests, whose turn it is, forwarding | a slow client |
 //!
-//! All but `order/` are components. Each owns its state, and never gets the [`Replica`]. It reads
-//! the rest through `observation.rs`, and can send only if its function takes the [`Effects`]. The
-//! files beside this one connect them.
+//! `order/` and the files beside this one are methods of the [`Replica`]. They own the core, with
+//! the states, and connect the last six directories, which are components. A component owns its
+//! state, and never gets the [`Replica`]. Its signatures show all that it needs: a shared reference
+//! to the core or to another component, and the [`Effects`] if it sends anything.
 //!
 //! - **To follow an input**, read [`Replica::handle`], `inputs.rs` and `order/outputs.rs`. A write
 //!   begins with `on_request` in `requests.rs`.
-//! - **To audit safety**, read what [`quorate_pbft`] requires of its caller. `order/`, `states/`,
-//!   `epoch/`, `start.rs` and `next_epoch.rs` do that, and `effects.rs` has the order of writes and
-//!   sends. `serve/` decides what clients are told. The rules that need no state are in
-//!   [`quorate_message`], and [`quorate_execution`] counts approvals and admits members.
-//!   `docs/contributing/architecture.md` has the complete list, including the code outside the
-//!   protocol.
-//! - **A safety audit can skip** `sync/`, `watchdog/` and `mempool/`. `liveness.rs` shows what the
-//!   last two can cause. Safety only needs the mempool to return items unchanged.
+//! - **To audit safety**, read what [`quorate_pbft`] requires of its caller. `order/`, `core/`,
+//!   `states/`, `epoch/` and the files beside this one do that, and `effects.rs` has the order of
+//!   writes and sends. `serve/` decides what clients are told. The rules that need no state are in
+//!   [`quorate_pbft`] and [`quorate_message`], and [`quorate_execution`] counts approvals and admits
+//!   members. `docs/contributing/architecture.md` has the complete list, including the code outside
+//!   the protocol.
+//! - **The rest can only cost progress**, as long as the mempool returns items unchanged. What
+//!   `sync/` fetches is checked against a digest in `order/` before it is used.
 //! - **To host a replica**, start with [`Input`] and [`Effects`].
 //! - **To find a deadline**, see `timers.rs`, which lists them all.
 
@@ -54,15 +57,18 @@ compile_error!(
 );
 
 mod chore;
+mod core;
+mod deferred;
 mod effects;
 mod epoch;
 mod inputs;
 mod liveness;
 mod mempool;
 mod next_epoch;
-mod observation;
 mod order;
 mod outgoing;
+mod peers;
+mod proposer;
 mod requests;
 mod serve;
 mod settings;
@@ -75,17 +81,17 @@ mod timers;
 mod watchdog;
 
 pub use chore::Chore;
+pub use core::Participation;
+pub use deferred::DeferredAnswer;
 pub use effects::{
     Compaction, Durable, Effects, Input, Notice, Now, Outgoing, Outputs, Parts, Record, Save, To,
     Unsynced, VerifiedRecord, ViewChangeReason,
 };
-pub use epoch::Participation;
 pub use epoch::disk::{DiskContents, RawDisk, StartError};
 pub use epoch::disk_snapshot::{DiskError, DiskSnapshot};
 pub use epoch::lost_proofs::LostProofs;
 pub use epoch::voting_keys::{RandomBytes, StoredKeys};
 pub use outgoing::Remote;
-pub use serve::deferred::DeferredAnswer;
 pub use serve::ledger::{ArchiveRange, ArchiveRead};
 pub use serve::tentative::ShadowOutcome;
 pub use settings::ReplicaSettings;
@@ -94,47 +100,35 @@ pub use start::StartOptions;
 pub use status::MemoryUsage;
 pub use watchdog::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 
+use core::Core;
 use epoch::Epochs;
 use mempool::Mempool;
-use observation::observe;
-use order::batches::Batches;
-use order::proposals::Proposals;
 use order::shared_checks::CheckerTrust;
+use proposer::Proposer;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{RateLimit, ReplicaId, Seq};
-use quorate_execution::Executor;
-use quorate_message::{ActiveEpoch, Verifier};
-use quorate_pbft::Agreement;
+use quorate_message::Verifier;
 use quorate_state::Work;
 use serve::agreed_timers::AgreedTimers;
 use serve::reads::Reads;
 use serve::tentative::Tentative;
-use states::States;
 use std::mem::take;
-use std::sync::Arc;
 use sync::Synchroniser;
 use watchdog::Watchdog;
 
 /// One replica.
 pub struct Replica {
-    id: ReplicaId,
-    settings: ReplicaSettings,
-    epoch: Arc<ActiveEpoch>,
+    core: Core,
 
-    // Ordering and execution.
-    agreement: Agreement,
-    batches: Batches,
-    proposals: Proposals,
+    // Checking and executing batches.
     checkers: CheckerTrust,
     /// Limits the empty batches that this replica accepts.
     empty_batch_limit: RateLimit,
-    executor: Executor,
     work_since_tick: Work,
     /// Whether a quorum has certified a state that only release 0.7 can use (PO-7).
     has_fetched_programs: bool,
-    states: States,
 
-    // The other components.
+    // The components.
     epochs: Epochs,
     reads: Reads,
     tentative: Tentative,
@@ -142,9 +136,9 @@ pub struct Replica {
     sync: Synchroniser,
     watchdog: Watchdog,
     mempool: Mempool,
+    proposer: Proposer,
 
     // The current input.
-    now: Now,
     due: Due,
     out: Effects,
 }
@@ -175,8 +169,9 @@ impl Replica {
     /// rejection.
     pub fn handle(&mut self, now: Now, input: Input) -> Effects {
         // Timers assume that the time never goes back.
-        self.now = Now { instant: now.instant.max(self.now.instant), wall: now.wall };
-        self.out = Effects::in_epoch(self.epoch.number());
+        self.core.now = now.instant.max(self.core.now);
+        self.core.wall_clock = now.wall;
+        self.out = Effects::in_epoch(self.core.epoch.number());
         if !self.is_halted() {
             self.on_input(input);
         }
@@ -187,8 +182,11 @@ impl Replica {
         // These steps come last, because the steps above may still change what they depend on.
         // Reads and speculative execution depend on how far we have executed and voted. Compaction
         // copies records, such as that of the current view, into the new log.
-        self.reads.answer_pending_reads(observe!(self), &mut self.out);
-        self.tentative.advance_shadow(observe!(self), &mut self.out);
+        let may_answer = self.may_answer_reads();
+        self.reads.answer_pending_reads(may_answer, &self.core, &mut self.out);
+        if may_answer {
+            self.tentative.advance_shadow(&self.core, &mut self.out);
+        }
         self.save_stable_state(self.saving_limit());
         self.permit_compaction();
         take(&mut self.out)
@@ -211,9 +209,9 @@ impl Replica {
     /// 8. The next timer, so that each timer sees all consequences of the timers before it.
     fn settle(&mut self) {
         while !self.is_halted() {
-            if let Some(output) = self.agreement.poll() {
+            if let Some(output) = self.core.agreement.poll() {
                 self.on_output(output);
-            } else if let Some(output) = self.states.poll() {
+            } else if let Some(output) = self.core.states.poll() {
                 self.on_states_output(output);
             } else if take(&mut self.due.voting) {
                 self.try_begin_voting();
@@ -230,7 +228,7 @@ impl Replica {
             } else if self.due.proposal {
                 self.due.proposal = self.propose_next();
             } else if let Some((peer, seq)) = self.due.fetch_after.take() {
-                self.sync.after_decided(peer, seq, observe!(self), &mut self.out);
+                self.sync.after_decided(peer, seq, &self.core, &mut self.out);
             } else if self.due.timers > 0 {
                 self.run_next_timer();
             } else {
@@ -264,34 +262,19 @@ impl Replica {
 
     // Helpers for all modules.
 
-    /// Whether this replica may sign votes.
-    fn may_vote(&self) -> bool {
-        *self.participation() == Participation::Voting
-    }
-
     fn is_halted(&self) -> bool {
         *self.participation() == Participation::Halted
     }
 
-    fn epoch_end(&self) -> Option<Seq> {
-        observe!(self).epoch_end()
-    }
-
-    /// Returns the last sequence number up to which this replica has both executed the batches and
-    /// holds their commit certificates, so that it can prove them to others.
-    ///
-    /// This can be lower than the executed number, because a state transfer brings no commit
-    /// certificates. We fetch the missing certificates above the stable checkpoint, because we may
-    /// be the only replica from which a lagging peer can get them.
-    fn provable_through(&self) -> Seq {
-        self.agreement.certificates().decided_through().min(self.executed())
+    fn may_answer_reads(&self) -> bool {
+        self.core.may_answer_reads(self.sync.is_in_transfer())
     }
 
     /// Sends the next periodic status message early. That message tells the peers how far this
     /// replica has got, and they respond by retransmitting what it lacks. So the replica calls this
     /// whenever it is waiting for something.
     fn hasten_status(&mut self) {
-        self.sync.peers.hasten_status(self.now.instant, self.settings.status_interval);
+        self.sync.hasten_status(&self.core);
     }
 }
 
@@ -304,27 +287,13 @@ mod invariants {
     impl Invariants for Replica {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Replica {
-                nested: agreement, batches, proposals, checkers, states, epochs, reads,
-                    tentative, agreed_timers, sync, watchdog, mempool;
-                single: epoch, executor, out;
-                fixed: id, settings, empty_batch_limit, work_since_tick, has_fetched_programs,
-                    now, due;
+                nested: core, checkers, epochs, reads, tentative, agreed_timers, sync, watchdog,
+                    mempool, proposer;
+                single: out;
+                fixed: empty_batch_limit, work_since_tick, has_fetched_programs, due;
             });
-            inspection.is_current("the committee of the epoch", self.epoch.committee());
-            proposals.check_view(self.view(), agreement.stable(), inspection);
-
-            let mut prepared = agreement.certificates().all_prepared();
-            let has_all = prepared.all(|certificate| batches.has(certificate.digest()));
-            inspection.holds("the replica has the batches that the agreement relies on", has_all);
-
-            let is_stuck = states.is_stuck() && !self.is_halted();
-            inspection.holds("a state that checkpoints wait for is being saved", !is_stuck);
-
-            // We never execute beyond the window of sequence numbers on which we may vote, so a
-            // state above that window must come from a state transfer. We keep only one unsaved
-            // state of that kind (SY-4).
-            let above_window = states.undurable().filter(|seq| *seq > agreement.window_end());
-            inspection.at_most("unsaved states above the window", above_window.count(), 1);
+            let could_vote_twice = core.awaits_next_epoch() && self.vote_signer().is_some();
+            inspection.holds("a replica that lost its disk has no voting key", !could_vote_twice);
         }
     }
 }

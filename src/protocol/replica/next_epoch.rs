@@ -5,7 +5,6 @@
 //! long the recent primaries served. Everything else belongs to the epoch that ended.
 
 use crate::epoch::epoch_proofs_after;
-use crate::observation::observe;
 use crate::{Compaction, Notice, Replica, To};
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_message::epoch::CONFIGURATION;
@@ -20,18 +19,18 @@ impl Replica {
     /// This runs only after the current input has been handled completely, because that input and
     /// its consequences still belong to the old epoch.
     pub(crate) fn begin_due_epoch(&mut self) {
-        let Some(certificate) = self.states.take_last_certificate() else { return };
-        let tree = self.states.state(certificate.seq()).expect("a stable state is on disk");
+        let Some(certificate) = self.core.states.take_last_certificate() else { return };
+        let tree = self.core.states.state(certificate.seq()).expect("a stable state is on disk");
         let configuration = tree.prove(&KeyRange::single(system_key(CONFIGURATION)));
         let epoch_proof =
             EpochProof { certificate: CheckpointCertificate::clone(&certificate), configuration };
         let record = epoch_proof.proved_record();
-        let Some(epoch) = record.and_then(|record| self.epoch.followed_by(&record)) else {
+        let Some(epoch) = record.and_then(|record| self.core.epoch.followed_by(&record)) else {
             // The certified state names no valid next epoch. That can only happen if more than `f`
             // replicas are faulty, and we have fetched an invalid state that they certified.
             return;
         };
-        let previous = self.epoch.number();
+        let previous = self.core.epoch.number();
         let next = VerifiedEpochProof {
             epoch_proof: Arc::new(epoch_proof.clone()),
             certificate: certificate.clone(),
@@ -54,13 +53,14 @@ impl Replica {
         // We skip proofs until one directly follows our epoch. We compare epoch ids and not epoch
         // numbers, because former members could use their old keys to sign a second history with
         // the same numbers (EP-9).
-        let is_elsewhere = |proof: &VerifiedEpochProof| proof.epoch.previous != self.epoch.id();
+        let is_elsewhere =
+            |proof: &VerifiedEpochProof| proof.epoch.previous != self.core.epoch.id();
         let epoch_proofs = Vec::from_iter(epoch_proofs.into_iter().skip_while(is_elsewhere));
         let (Some(first), Some(last)) = (epoch_proofs.first(), epoch_proofs.last()) else {
             return Err(Reject::OtherEpoch);
         };
         let end = first.certificate.clone();
-        if end.seq() == self.executed() && !self.states.is_diverged() {
+        if end.seq() == self.executed() && !self.core.states.is_diverged() {
             // We have computed the last state of our epoch ourselves, and it will be on disk soon.
             // Its checkpoint then becomes stable, and we begin the next epoch without fetching
             // anything.
@@ -81,54 +81,54 @@ impl Replica {
     ) {
         let Some(epoch) = epoch_proofs.last().map(|last| Arc::clone(&last.epoch)) else { return };
         let number = epoch.number();
-        assert!(self.agreement.is_drained(), "its outputs belong to the epoch that ends");
+        assert!(self.core.agreement.is_drained(), "its outputs belong to the epoch that ends");
         assert_eq!(start.seq(), epoch.start(), "an epoch begins at its certified checkpoint");
 
         // The requests of undecided batches and the certified state carry over into the new epoch.
-        self.requeue_requests(&self.agreement.undecided());
-        self.states.on_epoch_proof(&start);
+        self.requeue_requests(&self.core.agreement.undecided());
+        self.core.states.on_epoch_proof(&start);
 
         self.out.notice(Notice::BeganEpoch(number, epoch.start()));
-        self.watchdog.begin_epoch(&epoch, self.agreement.views().primary(), self.now.instant);
-        self.epoch = epoch;
-        self.agreement =
-            self.epochs.begin(&epoch_proofs, &self.settings, self.now.instant, &mut self.out);
+        self.watchdog.begin_epoch(&epoch, self.core.agreement.views().primary(), self.core.now);
+        self.core.epoch = epoch;
+        self.core.agreement = self.epochs.begin(&epoch_proofs, &self.core.settings, &mut self.out);
+        self.core.participation = self.epochs.begin_start_query(self.core.now, &mut self.out);
         self.reset_for_epoch();
 
         self.out.begin_epoch(number, Compaction { begins_epoch: true, ..self.compaction() });
 
         self.mempool.on_new_epoch();
-        self.agreed_timers.begin_epoch(self.executor.state());
-        self.mempool.on_enter_view(self.now.instant);
+        self.agreed_timers.begin_epoch(self.core.executor.state());
+        self.mempool.on_enter_view(self.core.now);
+        self.proposer.on_enter_view();
         self.update_empty_batch_timer();
-        if self.executed() < start.seq() || self.states.is_diverged() {
-            self.sync.begin_transfer(start, observe!(self), &mut self.out);
+        if self.executed() < start.seq() || self.core.states.is_diverged() {
+            self.sync.begin_transfer(start, &self.core, &mut self.out);
         }
-        self.epochs.tick_start(observe!(self), &mut self.out);
+        self.tick_start_query();
     }
 
     /// Drops everything that belongs to the epoch that has ended.
     fn reset_for_epoch(&mut self) {
-        let start = self.epoch.start();
-        if self.states.is_diverged() {
-            self.sync.lent_states.end_all();
-            self.sync.lent_states.free_returned_states(observe!(self), &mut self.out);
+        let start = self.core.epoch.start();
+        if self.core.states.is_diverged() {
+            self.sync.recall_states(&self.core, &mut self.out);
         }
-        self.batches = Default::default();
-        self.proposals = Default::default();
+        self.core.batches = Default::default();
+        self.core.proposals = Default::default();
         self.checkers = Default::default();
         self.due = Default::default();
-        self.states.begin_epoch(start, self.epoch.parameters.window);
-        self.sync.begin_epoch(self.id, &self.settings, &self.epoch, self.now.instant);
+        self.core.states.begin_epoch(start, self.core.epoch.parameters.window);
+        self.sync.begin_epoch(&self.core);
         self.reads.reset_barrier(start);
     }
 
     /// Rejects a message of another epoch. If its sender is in an earlier epoch, we send it the
     /// epoch proofs that it needs to catch up (EP-8).
     pub(crate) fn on_other_epoch(&mut self, from: ReplicaId, epoch: Epoch) -> Result<(), Reject> {
-        let pause = self.settings.status_interval.halved();
-        if epoch < self.epoch.number()
-            && self.sync.peers.try_send_epoch_proofs(from, self.now.instant, pause)
+        let pause = self.core.settings.status_interval.halved();
+        if epoch < self.core.epoch.number()
+            && self.sync.try_send_epoch_proofs(from, self.core.now, pause)
         {
             self.out.send_epoch_proofs(
                 To::Peer(from),

@@ -3,7 +3,6 @@
 
 use crate::Replica;
 use crate::mempool::Room;
-use crate::observation::observe;
 use crate::serve::clients;
 use crate::serve::reads::Query;
 use quorate_core::types::{ClientProcess, Digest, ReplicaId, Seq, Span, Timestamp};
@@ -27,7 +26,7 @@ impl Replica {
         if body.client != from.client {
             return Err(Reject::NotFromAuthor);
         }
-        let open = self.executor.require_open(body);
+        let open = self.core.executor.require_open(body);
         if open == Err(Reject::UnknownClient) {
             // The client's key may be new, and unknown to us only because we are behind. So we
             // queue the refusal like a read, which waits until we have executed every batch that we
@@ -38,8 +37,8 @@ impl Replica {
         // Some or all of the request's operations may have been executed or have expired. The
         // client needs to hear about those even if nothing is left to execute, so we report them
         // before we return the error in `open`.
-        clients::report_expiry(from, body.session, body.numbers(), observe!(self), &mut self.out);
-        clients::resend_results(from, body, observe!(self), &mut self.out);
+        clients::report_expiry(from, body.session, body.numbers(), &self.core, &mut self.out);
+        clients::resend_results(from, body, &self.core, &mut self.out);
         open?;
         self.enqueue_item(BatchItem::Request(request.into_inner()), None)
     }
@@ -52,10 +51,10 @@ impl Replica {
     ) -> Result<(), Reject> {
         // Only the primary takes forwarded requests. If backups did, a faulty replica could make
         // them wait for a request that the primary never gets, and then blame the primary.
-        if !self.agreement.views().is_primary() {
+        if !self.core.agreement.views().is_primary() {
             return Err(Reject::Unrequested);
         }
-        self.executor.require_open(&request.body)?;
+        self.core.executor.require_open(&request.body)?;
         self.enqueue_item(BatchItem::Request(request.into_inner()), Some(from))
     }
 
@@ -71,13 +70,13 @@ impl Replica {
         // might be ahead, so the backup subtracts the allowed clock skew from its own time.
         // Otherwise the backup could accept an announcement that a correct primary cannot order
         // yet, and then blame that primary for the delay (EP-6).
-        let tolerance = if self.agreement.views().is_primary() {
+        let tolerance = if self.core.agreement.views().is_primary() {
             Span::ZERO
         } else {
-            self.epoch.parameters.time_tolerance
+            self.core.epoch.parameters.time_tolerance
         };
-        let now = Timestamp(self.now.wall.0.saturating_sub(tolerance.0));
-        if !self.executor.accepts_next_key(&next.body, now) {
+        let now = Timestamp(self.core.wall_clock.0.saturating_sub(tolerance.0));
+        if !self.core.executor.accepts_next_key(&next.body, now) {
             return Err(Reject::WrongNextKey);
         }
         self.enqueue_item(BatchItem::NextKey(next.into_inner()), Some(from))
@@ -90,7 +89,7 @@ impl Replica {
         from: ReplicaId,
         report: Verified<Signed<TimerReport>>,
     ) -> Result<(), Reject> {
-        if !self.executor.accepts_report(&report.body) {
+        if !self.core.executor.accepts_report(&report.body) {
             return Err(Reject::WrongTimer);
         }
         self.enqueue_item(BatchItem::TimerReport(report.into_inner()), Some(from))
@@ -102,17 +101,17 @@ impl Replica {
         // Otherwise a client could fill its own queue here to keep out a request that a backup is
         // waiting for, and the backup would blame the primary (NC-2).
         let room = match peer {
-            Some(backup) if self.agreement.views().is_primary() => Room::Of(backup),
+            Some(backup) if self.core.agreement.views().is_primary() => Room::Of(backup),
             _ => Room::Common,
         };
-        if !self.mempool.add(item.clone(), room, observe!(self)) {
+        if !self.mempool.add(item.clone(), room, &self.core) {
             return Err(Reject::Duplicate);
         }
         if self.is_awaiting_execution(&item) {
             self.mempool.mark_proposed(&item);
         }
         self.hasten_status();
-        self.mempool.schedule_offer(observe!(self));
+        self.mempool.schedule_offer(&self.core);
         self.tick_offers();
         self.due.proposal = true;
         Ok(())
@@ -121,10 +120,11 @@ impl Replica {
     /// Whether an accepted batch that is not executed yet contains this item.
     fn is_awaiting_execution(&self, waiting: &BatchItem) -> bool {
         let mut batches = self
+            .core
             .agreement
             .views()
             .accepted(self.executed().next())
-            .filter_map(|(_, digest)| self.batches.get(digest));
+            .filter_map(|(_, digest)| self.core.batches.get(digest));
         let key = waiting.key();
         batches.any(|batch| batch.contains(&key))
     }
@@ -135,7 +135,7 @@ impl Replica {
     /// batch may have to be proposed again.
     pub(crate) fn mark_proposed(&mut self, seq: Seq, digest: Digest) {
         if seq > self.executed()
-            && let Some(batch) = self.batches.get(digest)
+            && let Some(batch) = self.core.batches.get(digest)
         {
             for item in batch.items() {
                 self.mempool.mark_proposed(item);
@@ -150,10 +150,10 @@ impl Replica {
     pub(crate) fn requeue_requests(&mut self, undecided: &[(Seq, Digest)]) {
         let executed = self.executed();
         let open = undecided.iter().filter(|(seq, _)| *seq > executed);
-        let batches = open.filter_map(|(_, digest)| self.batches.get(*digest));
+        let batches = open.filter_map(|(_, digest)| self.core.batches.get(*digest));
         for item in batches.flat_map(|batch| batch.items()) {
-            if self.executor.is_open(item, self.now.wall) {
-                self.mempool.add(item.clone(), Room::Common, observe!(self));
+            if self.core.executor.is_open(item, self.core.wall_clock) {
+                self.mempool.add(item.clone(), Room::Common, &self.core);
             }
         }
     }

@@ -36,20 +36,20 @@ impl Replica {
     pub fn split(&self) -> Option<Split> {
         let certified = self.highest_certified();
         let mut checkpoints: BTreeMap<Seq, Signers> = BTreeMap::new();
-        for vote in self.agreement.checkpoint_votes().filter(|vote| vote.seq > certified) {
+        for vote in self.core.agreement.checkpoint_votes().filter(|vote| vote.seq > certified) {
             let signers = checkpoints.entry(vote.seq).or_default();
             signers.entry(vote.digest).or_default().insert(vote.by);
         }
 
         // We compute the window from the highest certified checkpoint. It will become our stable
         // checkpoint, even if our disk has not got that far yet.
-        let epoch_end = self.epoch_end().unwrap_or(Seq(u64::MAX));
-        let window_end = certified.plus(self.epoch.parameters.window).min(epoch_end);
-        let interval = self.epoch.parameters.checkpoint_interval;
+        let epoch_end = self.core.epoch_end().unwrap_or(Seq(u64::MAX));
+        let window_end = certified.plus(self.core.epoch.parameters.window).min(epoch_end);
+        let interval = self.core.epoch.parameters.checkpoint_interval;
         let last = certified.plus(window_end.since(certified) / interval * interval);
         let signed_last = checkpoints.get(&last).map(all_of).unwrap_or_default();
 
-        checkpoints.retain(|_, signers| is_split(signers, self.epoch.committee()));
+        checkpoints.retain(|_, signers| is_split(signers, self.core.epoch.committee()));
         let is_final = certified.plus(checkpoints.len() as u64 * interval) >= last;
         let (seq, signers) = checkpoints.pop_last()?;
         Some(Split { certified, seq, signers, signed_last, is_final })

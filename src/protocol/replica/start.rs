@@ -4,9 +4,9 @@
 //! executes them again, which takes it to its stable checkpoint and usually beyond (ST-7). Above
 //! that checkpoint, the log also has its votes and prepared certificates.
 
-use crate::epoch::{Epochs, start_query};
+use crate::core::Core;
+use crate::epoch::Epochs;
 use crate::mempool::Mempool;
-use crate::observation::observe;
 use crate::serve::agreed_timers::AgreedTimers;
 use crate::states::States;
 use crate::states::saved::effort_of;
@@ -73,8 +73,8 @@ impl SortedLog {
                 VerifiedRecord::Decided(certificate, batch) => {
                     log.decided.insert(certificate.seq(), (certificate, batch));
                 }
-                VerifiedRecord::Evidence(evidence) => watchdog.accusations.restore(evidence),
-                VerifiedRecord::Complaint(view) => watchdog.complaints.add(id, view),
+                VerifiedRecord::Evidence(evidence) => watchdog.restore_evidence(evidence),
+                VerifiedRecord::Complaint(view) => watchdog.on_complaint(id, view),
                 VerifiedRecord::Epoch(_) => {}
             }
         }
@@ -117,31 +117,37 @@ impl Replica {
             SortedLog::new(records, id, &mut watchdog);
         let mut out = Effects::in_epoch(epoch.number());
         let (epochs, agreement) =
-            Epochs::start(options, &epoch, epoch_proofs, keys, of_agreement, now.instant, &mut out);
-
-        let mut replica = Replica {
+            Epochs::start(options, &epoch, epoch_proofs, keys, of_agreement, &mut out);
+        let core = Core {
             id,
             settings,
+            epoch,
+            participation: epochs.begin_start_query(now.instant, &mut out),
             agreement,
-            epochs,
             batches: Default::default(),
             proposals: Default::default(),
+            executor,
+            states: States::new(settings.replay_bytes),
+            now: now.instant,
+            wall_clock: now.wall,
+        };
+
+        let mut replica = Replica {
+            epochs,
             checkers: Default::default(),
             empty_batch_limit: Default::default(),
-            agreed_timers: AgreedTimers::new(executor.state(), now.instant),
-            executor,
+            agreed_timers: AgreedTimers::new(core.executor.state(), core.now),
             work_since_tick: Default::default(),
             has_fetched_programs: false,
-            states: States::new(settings.replay_bytes),
-            sync: Synchroniser::new(id, &settings, &epoch, now.instant),
-            mempool: Mempool::new(max_waiting_bytes(&epoch)),
+            sync: Synchroniser::new(&core),
+            mempool: Mempool::new(max_waiting_bytes(&core.epoch)),
+            proposer: Default::default(),
             watchdog,
             reads: Default::default(),
             tentative: Default::default(),
-            now,
             due: Default::default(),
             out,
-            epoch,
+            core,
         };
         replica.restore(states, batches, decided)?;
 
@@ -149,13 +155,16 @@ impl Replica {
         // We refuse to start if this replica has a voting key, but neither has that data nor is
         // fetching a state. A replica with a voting key answers reads, and here it would answer
         // them from an empty state (RS-6).
-        if replica.epochs.has_key() && replica.executor.lacks_base() && !replica.is_in_transfer() {
+        if replica.epochs.has_key()
+            && replica.core.executor.lacks_base()
+            && !replica.is_in_transfer()
+        {
             return Err(StartError::NoBase);
         }
-        if replica.agreement.is_halted() || replica.is_state_ahead_of_log() {
-            replica.epochs.halt(&mut replica.out);
+        if replica.core.agreement.is_halted() || replica.is_state_ahead_of_log() {
+            replica.core.participation.halt(&mut replica.out);
         } else {
-            replica.states.on_started(replica.epoch_end());
+            replica.core.states.on_started(replica.core.epoch_end());
             replica.on_tick();
             replica.settle();
             replica.begin_due_epoch();
@@ -174,8 +183,8 @@ impl Replica {
     /// We jump straight to that epoch instead of asking the members of each earlier epoch for its
     /// successor, because those members might all have left the cluster and turned faulty since.
     fn begin_proven_epoch(&mut self) {
-        let mut later = self.epoch.genesis().proven_epochs();
-        later.retain(|proven| proven.epoch.number() > self.epoch.number());
+        let mut later = self.core.epoch.genesis().proven_epochs();
+        later.retain(|proven| proven.epoch.number() > self.core.epoch.number());
         if let Some(start) = later.last().map(|last| last.certificate.clone()) {
             self.begin_epoch(later, start);
             self.check_restored_state();
@@ -187,8 +196,8 @@ impl Replica {
     /// A state of the next epoch is saved only after the log of that epoch was synced. So if the
     /// state is ahead, the log must be an old copy, which lacks votes that we may have cast since.
     fn is_state_ahead_of_log(&self) -> bool {
-        let configuration = self.executor.configuration();
-        let next = self.epoch.number().next();
+        let configuration = self.core.executor.configuration();
+        let next = self.core.epoch.number().next();
         configuration.epoch > next
             || (configuration.epoch == next && self.executed() > configuration.start)
     }
@@ -204,9 +213,9 @@ impl Replica {
         mut batches: BTreeMap<Digest, Batch>,
         decided: DecidedBatches,
     ) -> Result<(), StartError> {
-        self.states.begin_epoch(self.epoch.start(), self.epoch.parameters.window);
+        self.core.states.begin_epoch(self.core.epoch.start(), self.core.epoch.parameters.window);
         if let Some(certificate) = self.stable_certificate() {
-            self.states.restore_stable(certificate.clone());
+            self.core.states.restore_stable(certificate.clone());
         }
         self.reproduce_states(states, &decided)?;
         let mut executed_batches = decided.values().filter_map(|(_, batch)| batch.as_ref());
@@ -216,23 +225,23 @@ impl Replica {
 
         // We keep only the batches that the agreement still needs. The log has more, because
         // batches of earlier views stay there until a stable checkpoint covers their numbers.
-        for digest in self.agreement.retain_needed_batches() {
+        for digest in self.core.agreement.retain_needed_batches() {
             if let Some(batch) = batches.remove(&digest) {
                 self.store_batch(batch);
             }
         }
-        let views = self.agreement.views();
+        let views = self.core.agreement.views();
         for (seq, _) in views.slots(Seq::GENESIS) {
-            self.proposals.restore(seq, self.now.instant);
+            self.core.proposals.restore(seq, self.core.now);
         }
 
         // Before the crash, we may have sent commits that let clients see writes. The log may lack
         // the last decisions, so reads must wait for every batch that may have been decided: those
         // that we have prepared, and those that the last new-view has carried over (RD-4).
-        let prepared = self.agreement.highest_open_prepared().map(|open| open.seq());
+        let prepared = self.core.agreement.highest_open_prepared().map(|open| open.seq());
         let chosen = views.entered().map(|entered| views.chosen_by(entered));
-        let barrier = prepared.max(chosen).unwrap_or(self.epoch.start());
-        self.reads.reset_barrier(self.epoch.start());
+        let barrier = prepared.max(chosen).unwrap_or(self.core.epoch.start());
+        self.reads.reset_barrier(self.core.epoch.start());
         self.reads.raise_barrier(views.last_entered(), barrier);
 
         self.update_empty_batch_timer();
@@ -241,7 +250,7 @@ impl Replica {
         // If release 0.7 has carried out an upload that we have just refused, our state differs
         // although the disk is intact. Fetching a state would replace data that 0.7 can still use
         // (PO-7).
-        if self.states.is_diverged() && has_programs {
+        if self.core.states.is_diverged() && has_programs {
             return Err(UsesProgramsError::Execution.into());
         }
         self.fetch_missing_state();
@@ -270,17 +279,17 @@ impl Replica {
             if expected > self.stable() {
                 self.execute_again(decided, expected);
             }
-            if !self.states.restore_saved(expected, tree.clone(), self.epoch_end()) {
+            if !self.core.states.restore_saved(expected, tree.clone(), self.core.epoch_end()) {
                 break;
             }
-            self.executor = self.executor.replace(tree)?;
+            self.core.executor = self.core.executor.replace(tree)?;
             let found = self.executed();
             if found != expected {
                 return Err(StartError::WrongState { expected, found });
             }
         }
         self.execute_again(decided, Seq(u64::MAX));
-        self.agreed_timers = AgreedTimers::new(self.executor.state(), self.now.instant);
+        self.agreed_timers = AgreedTimers::new(self.core.executor.state(), self.core.now);
         Ok(())
     }
 
@@ -289,15 +298,15 @@ impl Replica {
     fn execute_again(&mut self, decided: &DecidedBatches, last: Seq) {
         for (&seq, (certificate, batch)) in decided.range(self.executed().next()..) {
             let is_in_epoch =
-                seq > self.epoch.start() && self.epoch_end().is_none_or(|end| seq <= end);
-            let is_next = seq == self.executed().next() && !self.executor.lacks_base();
+                seq > self.core.epoch.start() && self.core.epoch_end().is_none_or(|end| seq <= end);
+            let is_next = seq == self.executed().next() && !self.core.executor.lacks_base();
             if seq > last || !is_next || !is_in_epoch {
                 return;
             }
-            let executed = self.executor.execute(certificate.digest(), batch.as_ref());
-            self.states.on_executed(effort_of(batch.as_ref(), executed.work));
+            let executed = self.core.executor.execute(certificate.digest(), batch.as_ref());
+            self.core.states.on_executed(effort_of(batch.as_ref(), executed.work));
             if let Some(tree) = executed.checkpoint {
-                self.states.restore_replayed(seq, tree);
+                self.core.states.restore_replayed(seq, tree);
             }
         }
     }
@@ -306,13 +315,13 @@ impl Replica {
     /// If our stable state is damaged, we also need them ourselves, to execute them once we have
     /// fetched that state (ST-10).
     fn restore_decided(&mut self, mut decided: DecidedBatches) {
-        let last = self.agreement.window_end();
+        let last = self.core.agreement.window_end();
         let above_stable = decided.split_off(&self.stable().next());
         for (_, (certificate, batch)) in above_stable.into_iter().filter(|(seq, _)| *seq <= last) {
             if let Some(batch) = batch {
                 self.store_batch(batch);
             }
-            self.agreement.restore_decision(certificate);
+            self.core.agreement.restore_decision(certificate);
         }
     }
 
@@ -323,7 +332,7 @@ impl Replica {
         if self.executed() < self.stable()
             && let Some(certificate) = self.restored_certificate()
         {
-            self.sync.begin_transfer(certificate, observe!(self), &mut self.out);
+            self.sync.begin_transfer(certificate, &self.core, &mut self.out);
         }
     }
 
@@ -334,7 +343,7 @@ impl Replica {
         if let Some(certificate) = self.stable_certificate() {
             return Some(certificate.clone());
         }
-        if self.stable() != self.epoch.start() {
+        if self.stable() != self.core.epoch.start() {
             return None;
         }
         self.epochs.start_certificate().cloned()
@@ -343,7 +352,7 @@ impl Replica {
     /// Reports a divergence if the restored state differs from its certificate.
     fn check_restored_state(&mut self) {
         if let Some(certificate) = self.restored_certificate() {
-            self.states.check_restored(certificate);
+            self.core.states.check_restored(certificate);
         }
     }
 
@@ -351,14 +360,14 @@ impl Replica {
     // latest signatures before it votes, to find out whether its disk has lost any (ST-4, ST-5).
 
     pub(crate) fn on_start_query(&mut self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
-        self.epochs.on_start_query(from, &mut self.out);
+        self.core.participation.on_start_query(from, &mut self.out);
 
         // An answer is much larger than the query, so we answer the same query again only if our
         // earlier answer was lost.
-        if !self.sync.deliveries.try_answer_start(from, nonce, self.now.instant) {
+        if !self.sync.try_answer_start(from, nonce, self.core.now) {
             return Err(Reject::Duplicate);
         }
-        start_query::answer(from, nonce, &self.sync.peers, observe!(self), &mut self.out);
+        self.epochs.answer_start_query(from, nonce, &self.core, &mut self.out);
         Ok(())
     }
 
@@ -370,14 +379,17 @@ impl Replica {
         from: ReplicaId,
         answer: VerifiedStartAnswer,
     ) -> Result<(), Reject> {
-        self.epochs.require_open_query(answer.nonce)?;
-        self.agreement.compare_log_with(&answer);
-        if self.agreement.is_halted() {
-            self.epochs.halt(&mut self.out);
+        self.core.participation.require_open_query(answer.nonce)?;
+        self.core.agreement.compare_log_with(&answer);
+        if self.core.agreement.is_halted() {
+            self.core.participation.halt(&mut self.out);
             return Ok(());
         }
-        let is_first =
-            self.epochs.count_start_answer(from, self.epoch.committee().quorum(), &mut self.out);
+        let is_first = self.core.participation.count_start_answer(
+            from,
+            self.core.epoch.committee().quorum(),
+            &mut self.out,
+        );
 
         // An answer can make reads wait until we have executed a higher sequence number. Only the
         // first answer of each peer may do so, because a faulty peer could otherwise raise that
@@ -399,7 +411,7 @@ impl Replica {
         // number, because a new-view carries over all decided batches. Reads must not wait in that
         // case, since an idle cluster might never execute that sequence number.
         if let Some(certificate) = &answer.highest
-            && !self.agreement.views().is_ruled_out(certificate.view(), certificate.seq())
+            && !self.core.agreement.views().is_ruled_out(certificate.view(), certificate.seq())
         {
             self.reads.raise_barrier(certificate.view(), certificate.seq());
         }
@@ -411,23 +423,24 @@ impl Replica {
     /// Begins to vote if the checks that follow a restart or a new epoch are complete, and casts
     /// all votes that this replica has held back until then.
     pub(crate) fn try_begin_voting(&mut self) {
-        if !self.epochs.try_end_start(observe!(self), &mut self.out) {
+        let quorum = self.core.epoch.committee().quorum();
+        if !self.core.participation.try_end_start(quorum, &self.core.states, &mut self.out) {
             return;
         }
-        self.watchdog.restart_timers(self.now.instant);
-        self.agreement.begin_voting(self.epoch_end());
-        self.proposals.retain_window(self.stable(), self.agreement.window_end());
+        self.watchdog.restart_timers(self.core.now);
+        self.core.agreement.begin_voting(self.core.epoch_end());
+        self.core.proposals.retain_window(self.stable(), self.core.agreement.window_end());
         self.vote_for_checkpoints();
 
         // The log may hold proposals without their batches.
-        for (seq, digest) in Vec::from_iter(self.agreement.views().accepted(Seq::GENESIS)) {
+        for (seq, digest) in Vec::from_iter(self.core.agreement.views().accepted(Seq::GENESIS)) {
             self.fetch_batch(digest, Whereabouts::unknown(seq));
         }
 
         // A restarted primary cannot propose the next sequence number if it may already have done
         // so before the crash. It then resigns at once, or the cluster would stand still until the
         // backups time out (OP-5).
-        if self.agreement.must_resign(self.executed()) {
+        if self.core.agreement.must_resign(self.executed()) {
             self.complain(self.next_view(), ViewChangeReason::CannotPropose);
         }
         self.process_complaints();

@@ -1,10 +1,9 @@
 //! Read-only accessors for the host, which is the program that runs the replica. It uses them to
 //! manage its connections, to inform operators, and in tests.
 
-use crate::observation::observe;
 use crate::watchdog::is_behind;
 use crate::{Participation, Replica};
-use quorate_core::crypto::PublicKey;
+use quorate_core::crypto::{PublicKey, Signer};
 use quorate_core::types::{ClientId, ReplicaId, Seq, Span, View};
 use quorate_execution::Agreed;
 use quorate_message::{
@@ -15,76 +14,82 @@ use std::sync::Arc;
 impl Replica {
     /// The epoch of this replica. Its messages must be verified for this epoch.
     pub fn epoch(&self) -> &Arc<ActiveEpoch> {
-        &self.epoch
+        &self.core.epoch
     }
 
     pub fn id(&self) -> ReplicaId {
-        self.id
+        self.core.id
     }
 
     /// The current view, or the one that this replica has asked for.
     pub fn view(&self) -> View {
-        self.agreement.views().current()
+        self.core.agreement.views().current()
     }
 
     /// Whether this replica has entered its view.
     pub fn is_active(&self) -> bool {
-        self.agreement.views().is_active()
+        self.core.agreement.views().is_active()
     }
 
     /// Whether this replica may vote, and if not, why not.
     pub fn participation(&self) -> &Participation {
-        self.epochs.participation()
+        &self.core.participation
+    }
+
+    /// Returns a signer that bypasses the checks against conflicting votes, so that a host can make
+    /// this replica Byzantine in a test. A lint forbids the protocol's crates to call this.
+    pub fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
+        self.epochs.keys().signer()
     }
 
     /// The sequence number of the stable checkpoint.
     pub fn stable(&self) -> Seq {
-        self.agreement.stable()
+        self.core.agreement.stable()
     }
 
     /// This replica's state at one of its recent checkpoints.
     pub fn checkpoint_state(&self, seq: Seq) -> Option<&quorate_state::Tree> {
-        self.states.state(seq)
+        self.core.states.state(seq)
     }
 
     /// The sequence number of the last executed batch.
     pub fn executed(&self) -> Seq {
-        self.executor.executed()
+        self.core.executor.executed()
     }
 
     /// The replicated state after the last executed batch.
     pub fn state(&self) -> &quorate_state::State {
-        self.executor.state()
+        self.core.executor.state()
     }
 
     /// The part of the replicated state that belongs to the protocol.
     pub fn agreed(&self) -> &Agreed {
-        self.executor.agreed()
+        self.core.executor.agreed()
     }
 
     /// The evidence against faulty replicas.
     pub fn evidence(&self) -> &[Verified<Evidence>] {
-        self.watchdog.accusations.all()
+        self.watchdog.accusations().all()
     }
 
     /// The certificate of the stable checkpoint; none for the genesis.
     pub fn stable_certificate(&self) -> Option<&Verified<CheckpointCertificate>> {
-        self.agreement.stable_certificate()
+        self.core.agreement.stable_certificate()
     }
 
     /// The current view-change timeout (VC-8).
     pub fn view_change_timeout(&self) -> Span {
-        self.watchdog.timeouts.view_change()
+        self.watchdog.timeouts().view_change()
     }
 
     /// Whether the view-change timeout has grown above its configured initial value.
     pub fn has_timeout_grown(&self) -> bool {
-        self.view_change_timeout() > self.settings.view_change_timeout
+        self.view_change_timeout() > self.core.settings.view_change_timeout
     }
 
     /// The longest that hostile parties can make a write wait, if all replicas have our settings.
     pub fn worst_case_wait(&self) -> Span {
-        self.settings.worst_case_wait(&self.epoch)
+        self.core.settings.worst_case_wait(&self.core.epoch)
     }
 
     /// The time after which the current primary is routinely replaced (its term), and how much of
@@ -96,21 +101,21 @@ impl Replica {
     /// How long a request or proposal may wait for the primary before this replica complains
     /// (VC-2).
     pub fn deadline(&self) -> Span {
-        self.watchdog.timeouts.deadline()
+        self.watchdog.timeouts().deadline()
     }
 
     /// How long the oldest request in each client's queue has waited for the primary of this view,
     /// up to the deadline. Yields nothing while this replica may not vote or is behind, because it
     /// does not blame the primary for waits then.
     pub fn waits(&self) -> impl Iterator<Item = (ClientId, Span)> {
-        let is_timed = self.may_vote() && !is_behind(&self.sync.peers, observe!(self));
+        let is_timed = self.core.may_vote() && !is_behind(&self.surroundings(), &self.core);
 
         // Time spent on executing an earlier primary's batches does not count. Otherwise a faulty
         // primary could leave expensive batches behind, and have its successor blamed.
-        let from = self.watchdog.timed_from().max(self.proposals.inherited_at);
+        let from = self.watchdog.timed_from().max(self.core.proposals.inherited_at);
         self.mempool.pool().waiting_clients().filter(move |_| is_timed).map(
             move |(client, since)| {
-                let waited = self.now.instant.since(since.max(from));
+                let waited = self.core.now.since(since.max(from));
                 (client, waited.min(self.deadline()))
             },
         )
@@ -124,24 +129,24 @@ impl Replica {
     /// Whether this replica has found its own state to be wrong, and has not replaced it yet
     /// (CP-5).
     pub fn is_diverged(&self) -> bool {
-        self.states.is_diverged()
+        self.core.states.is_diverged()
     }
 
     /// Counts the items that this replica holds in memory.
     pub fn memory_usage(&self) -> MemoryUsage {
         MemoryUsage {
-            slots: self.agreement.views().slots(Seq::GENESIS).count(),
-            prepared: self.agreement.certificates().all_prepared().len(),
-            decided: self.agreement.certificates().count_decided(),
-            batches: self.batches.len(),
-            signed_votes: self.agreement.count_signed_votes(),
-            view_changes: self.agreement.views().view_changes().len(),
+            slots: self.core.agreement.views().slots(Seq::GENESIS).count(),
+            prepared: self.core.agreement.certificates().all_prepared().len(),
+            decided: self.core.agreement.certificates().count_decided(),
+            batches: self.core.batches.len(),
+            signed_votes: self.core.agreement.count_signed_votes(),
+            view_changes: self.core.agreement.views().view_changes().len(),
             waiting: self.mempool.pool().held(),
-            wanted: self.sync.fetches.len(),
-            checkpoints: self.states.held()
-                + self.agreement.count_checkpoint_votes()
-                + self.sync.lent_states.len(),
-            unsaved_states: self.states.undurable().count(),
+            wanted: self.sync.fetches().len(),
+            checkpoints: self.core.states.held()
+                + self.core.agreement.count_checkpoint_votes()
+                + self.sync.count_lent_states(),
+            unsaved_states: self.core.states.undurable().count(),
             evidence: self.evidence().len(),
             queries: self.reads.held(),
         }
@@ -160,25 +165,26 @@ impl Replica {
     /// Returns the sequence number that this replica must have executed before it answers a read,
     /// or `None` if it refuses reads.
     pub fn read_barrier(&self) -> Option<Seq> {
-        observe!(self).may_answer_reads().then(|| self.reads.barrier())
+        self.may_answer_reads().then(|| self.reads.barrier())
     }
 
     /// The replicas that have been removed from the cluster. We still send them epoch proofs and
     /// checkpoint certificates, but no batches or states.
     pub fn departed(&self) -> impl Iterator<Item = ReplicaId> {
-        self.epoch
+        self.core
+            .epoch
             .former_members()
             .iter()
             .map(|member| member.id)
-            .filter(|replica| !observe!(self).may_have_data(*replica))
+            .filter(|replica| !self.core.may_have_data(*replica))
     }
 
     /// The replicas that are allowed to connect to this one: the members, the replicas that have
     /// just left the cluster, and the replicas that are preparing to join it.
     pub fn contacts(&self) -> impl Iterator<Item = Contact<'_>> {
-        let former = self.epoch.former_members();
-        let members = &*self.epoch.members;
-        let next_epoch = self.executor.present_plan(self.epoch.number());
+        let former = self.core.epoch.former_members();
+        let members = &*self.core.epoch.members;
+        let next_epoch = self.core.executor.present_plan(self.core.epoch.number());
         let joining = next_epoch.into_iter().flat_map(|next_epoch| {
             let learners = next_epoch.learners().iter().map(Learner::contact);
             next_epoch.joined().map(Member::contact).chain(learners)
@@ -188,7 +194,7 @@ impl Replica {
 
     /// The highest sequence number for which this replica knows a checkpoint certificate.
     pub fn highest_certified(&self) -> Seq {
-        self.states.highest_certified()
+        self.core.states.highest_certified()
     }
 
     /// Returns the epoch proofs from epoch 0 to the current one.
@@ -198,7 +204,7 @@ impl Replica {
 
     /// Whether this replica has been removed from the cluster, and may shut down (EP-13).
     pub fn is_removed(&self) -> bool {
-        self.epochs.is_removed(observe!(self))
+        self.epochs.is_removed(&self.core)
     }
 
     /// Whether the other replicas use the programs of release 0.7. This replica can never catch up
@@ -210,7 +216,7 @@ impl Replica {
     /// A voting key that was announced under this replica's identity key, but not by this replica.
     /// Such a key shows that the identity key was stolen.
     pub fn foreign_key(&self) -> Option<PublicKey> {
-        self.epochs.foreign_key(observe!(self))
+        self.epochs.foreign_key(&self.core)
     }
 }
 

@@ -60,14 +60,15 @@
 //! | A vote counts only in the epoch for which it was signed (MS-1). | [`quorate_message::Verifier`] |
 //! | All correct replicas begin an epoch with the same state and members (EP-7). | [`begin_epoch`] |
 //!
-//! [`Epochs`] owns the keys, the epoch proofs, and whether this replica may vote. The files `start`
-//! and `next_epoch` beside this directory pass its decisions on to the other components.
+//! [`Epochs`] owns the keys, the epoch proofs, and the latest votes of the peers. The files `start`
+//! and `next_epoch` beside this directory pass its decisions on to the core and the other
+//! components.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | `disk` | verifying what a start has read |
 //! | `lost_proofs` | replacing epoch proofs that the disk has lost (ST-12) |
-//! | `start_query` | asking the peers for this replica's latest signatures (ST-4, ST-5) |
+//! | `peer_votes` | showing a restarted peer its latest votes (ST-4, ST-5) |
 //! | `voting_keys` | the keys of this epoch and the next one (EP-2) |
 //! | `announcements` | announcing the key of the next epoch (EP-3) |
 //! | `disk_snapshot` | what a restore takes from a replica's disk (RS-1) |
@@ -75,7 +76,7 @@
 //! [`restart`]: quorate_pbft::Agreement::restart
 //! [`on_start_answer`]: crate::Replica::on_start_answer
 //! [`tick_announcement`]: Epochs::tick_announcement
-//! [`epoch_end`]: crate::observation::Observation::epoch_end
+//! [`epoch_end`]: crate::core::Core::epoch_end
 //! [`begin_due_epoch`]: crate::Replica::begin_due_epoch
 //! [`begin_epoch`]: crate::Replica::begin_epoch
 
@@ -83,13 +84,14 @@ mod announcements;
 pub(crate) mod disk;
 pub(crate) mod disk_snapshot;
 pub(crate) mod lost_proofs;
-pub(crate) mod start_query;
+mod peer_votes;
 pub(crate) mod voting_keys;
 
-use crate::observation::Observation;
-use crate::{Effects, Replica, ReplicaSettings, StartOptions};
+use crate::core::Core;
+use crate::{Effects, Notice, Participation, ReplicaSettings, StartOptions};
 use announcements::Announcements;
-use quorate_core::crypto::{Signer, VotingSecret};
+use peer_votes::PeerVotes;
+use quorate_core::crypto::VotingSecret;
 use quorate_core::types::{Digest, Epoch, Instant, Nonce, ReplicaId};
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
@@ -100,33 +102,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use voting_keys::{StoredKeys, VotingKeys};
 
-/// Whether this replica may vote, and why not.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Participation {
-    /// The replica has restarted or begun a new epoch. Before it votes, it sends a start query,
-    /// which asks its peers for its own latest signatures, to detect lost votes (ST-4).
-    Starting {
-        /// The nonce of the start query.
-        nonce: Nonce,
-        /// The replicas that answered, this one included.
-        answered: BTreeSet<ReplicaId>,
-        /// When the query is repeated.
-        retry_at: Instant,
-        /// The peers to which we have sent our query a second time, prompted by a query of their
-        /// own. They might have dropped our first query because they were still in the previous
-        /// epoch.
-        asked_again: BTreeSet<ReplicaId>,
-    },
-    /// The replica lacks the voting key that the epoch lists: it lost its disk, or is about to
-    /// join. It waits for the next epoch (EP-5).
-    AwaitingNextEpoch,
-    /// The replica votes.
-    Voting,
-    /// The replica's disk has lost signed votes. The replica does nothing more (ST-5).
-    Halted,
-}
-
-/// The proofs of all epochs so far, this replica's keys, and whether it may vote in the current
+/// The proofs of all epochs so far, this replica's keys, and its peers' latest votes in the current
 /// epoch.
 pub(crate) struct Epochs {
     id: ReplicaId,
@@ -134,12 +110,12 @@ pub(crate) struct Epochs {
     proofs: Vec<Arc<EpochProof>>,
     /// The certificate in the last of these proofs.
     start_certificate: Option<Verified<CheckpointCertificate>>,
-    participation: Participation,
     /// The nonce of the latest query in which this replica asked its peers for its own signatures
     /// (the start query).
     start_nonce: Nonce,
     voting_keys: VotingKeys,
     announcements: Announcements,
+    peer_votes: PeerVotes,
 }
 
 impl Epochs {
@@ -150,7 +126,6 @@ impl Epochs {
         chain: Vec<VerifiedEpochProof>,
         keys: Option<StoredKeys>,
         log: Vec<pbft::Record>,
-        now: Instant,
         out: &mut Effects,
     ) -> (Epochs, Agreement) {
         let id = options.id;
@@ -181,16 +156,15 @@ impl Epochs {
             out.store_keys(to_store);
         }
 
-        let mut epochs = Epochs {
+        let epochs = Epochs {
             id,
             start_certificate: chain.last().map(|last| last.certificate.clone()),
             proofs: chain.into_iter().map(|link| link.epoch_proof).collect(),
-            participation: Participation::AwaitingNextEpoch,
+            peer_votes: PeerVotes::default(),
             start_nonce: options.nonce,
             voting_keys,
             announcements: Announcements::default(),
         };
-        epochs.begin_start_query(now, out);
         let agreement = Agreement::restart(epochs.agreement_options(epoch, &options.settings), log);
         (epochs, agreement)
     }
@@ -201,7 +175,6 @@ impl Epochs {
         &mut self,
         later: &[VerifiedEpochProof],
         settings: &ReplicaSettings,
-        now: Instant,
         out: &mut Effects,
     ) -> Agreement {
         for VerifiedEpochProof { epoch_proof, certificate, epoch } in later {
@@ -230,7 +203,7 @@ impl Epochs {
         // record of those votes. So in each new epoch, as after a restart, we ask the peers for our
         // latest votes before we cast any (ST-4).
         self.start_nonce = derive_nonce(self.start_nonce, epoch.number());
-        self.begin_start_query(now, out);
+        self.peer_votes = PeerVotes::default();
         Agreement::new(self.agreement_options(epoch, settings))
     }
 
@@ -254,6 +227,22 @@ impl Epochs {
         &self.proofs
     }
 
+    /// Begins to ask the peers for this replica's latest signatures (the start query), which it
+    /// must do before it votes. A replica that lacks its voting key waits for the next epoch
+    /// instead.
+    pub(crate) fn begin_start_query(&self, now: Instant, out: &mut Effects) -> Participation {
+        if !self.voting_keys.has_current() {
+            out.notice(Notice::AwaitsNextEpoch);
+            return Participation::AwaitingNextEpoch;
+        }
+        Participation::Starting {
+            nonce: self.start_nonce,
+            answered: BTreeSet::from([self.id]),
+            retry_at: now,
+            asked_again: BTreeSet::new(),
+        }
+    }
+
     /// The previous epoch's certificate of the checkpoint with which this one begins.
     pub(crate) fn start_certificate(&self) -> Option<&Verified<CheckpointCertificate>> {
         self.start_certificate.as_ref()
@@ -263,18 +252,9 @@ impl Epochs {
         &self.voting_keys
     }
 
-    pub(crate) fn participation(&self) -> &Participation {
-        &self.participation
-    }
-
     /// Whether this replica holds the key that the epoch lists.
     pub(crate) fn has_key(&self) -> bool {
         self.voting_keys.has_current()
-    }
-
-    /// Whether this replica has lost its voting key, and waits for the next epoch.
-    pub(crate) fn awaits_next_epoch(&self) -> bool {
-        self.participation == Participation::AwaitingNextEpoch
     }
 
     /// Whether this replica has been removed from the cluster, and may shut down.
@@ -282,20 +262,12 @@ impl Epochs {
     /// A removed replica keeps running until a quorum of the new members has signed a checkpoint.
     /// Until then, the new members might still need to fetch the state or the epoch proof from it
     /// (EP-13).
-    pub(crate) fn is_removed(&self, replica: &Observation<'_>) -> bool {
+    pub(crate) fn is_removed(&self, core: &Core) -> bool {
         let identity = self.voting_keys.identity();
-        let mut former = replica.epoch.former_members().iter();
+        let mut former = core.epoch.former_members().iter();
         let others_have_state =
-            replica.agreement.stable_certificate().is_some() || replica.states.best().is_some();
+            core.agreement.stable_certificate().is_some() || core.states.best().is_some();
         others_have_state && former.any(|member| member.identity == identity)
-    }
-}
-
-impl Replica {
-    /// Returns a signer that bypasses the checks against conflicting votes, so that a host can make
-    /// this replica Byzantine in a test. A lint forbids the protocol's crates to call this.
-    pub fn vote_signer(&self) -> Option<Arc<dyn Signer>> {
-        self.epochs.voting_keys.signer()
     }
 }
 
@@ -330,16 +302,12 @@ mod invariants {
     impl Invariants for Epochs {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Epochs {
-                counted: proofs, participation;
+                counted: proofs;
+                nested: peer_votes;
                 single: start_certificate, voting_keys;
                 fixed: id, start_nonce, announcements;
             });
             inspection.at_most("epoch proofs", proofs.len(), inspection.scale.epochs);
-            if let Participation::Starting { answered, asked_again, .. } = participation {
-                inspection.one_per_replica("start answers", answered.len().max(asked_again.len()));
-            }
-            let could_vote_twice = self.awaits_next_epoch() && self.voting_keys.signer().is_some();
-            inspection.holds("a replica that lost its disk has no voting key", !could_vote_twice);
         }
     }
 }

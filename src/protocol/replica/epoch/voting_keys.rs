@@ -113,7 +113,7 @@ impl VotingKeys {
         }
     }
 
-    pub(super) fn signer(&self) -> Option<Arc<dyn Signer>> {
+    pub(crate) fn signer(&self) -> Option<Arc<dyn Signer>> {
         self.signer.clone()
     }
 

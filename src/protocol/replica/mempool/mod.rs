@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //!
-//! - The [`Mempool`] gets events and a read-only [`Observation`]. It returns items to propose or to
+//! - The [`Mempool`] gets events and a read-only [`Core`]. It returns items to propose or to
 //!   forward. It cannot sign, send or write anything.
 //! - It returns only items that it was given, unchanged. This is the one property that safety
 //!   needs: a primary verifies signatures when items arrive, not when it proposes them (OP-1).
@@ -14,30 +14,24 @@
 //! | --- | --- |
 //! | this one | the events |
 //! | `offers` | how items get from a backup to the primary (NC-2) |
-//! | `congestion_window` | how many bytes the primary has in progress (NC-3) |
 //! | `pool` | the queue of each requester |
 //! | `scheduler` | whose requests the primary proposes next (SC-1, SC-2, SC-4) |
 //! | `turns` | the rounds in which it serves them |
 //! | `estimates` | how much work a request will be (SC-3) |
-//! | `batching_delay` | when the primary holds a batch back for more requests (NC-3) |
 
-mod batching_delay;
-mod congestion_window;
 mod estimates;
 mod offers;
 mod pool;
 mod scheduler;
 mod turns;
 
-pub(crate) use pool::{Pool, Room};
+pub(crate) use pool::{Pool, Requester, Room, requester_of};
+pub(crate) use scheduler::batch_limits;
 
-use crate::observation::Observation;
-use batching_delay::BatchingDelay;
-use congestion_window::CongestionWindow;
+use crate::core::Core;
 use estimates::Estimates;
 use offers::Offers;
-use pool::{Requester, requester_of};
-use quorate_core::types::{ClientId, Instant, Seq, SessionId, Span};
+use quorate_core::types::{ClientId, Instant, SessionId, Span};
 use quorate_execution::{BatchOutcome, ItemOutcome};
 use quorate_message::batch::ItemKey;
 use quorate_message::{BatchItem, Parameters};
@@ -53,13 +47,11 @@ fn max_requests(parameters: &Parameters) -> u64 {
     parameters.client_window.saturating_mul(MAX_WINDOWS)
 }
 
-/// The waiting items, and the rules for batching and forwarding them.
+/// The waiting items, and the rules for scheduling and forwarding them.
 pub(crate) struct Mempool {
     pool: Pool,
     scheduler: Scheduler,
     estimates: Estimates,
-    delay: BatchingDelay,
-    congestion_window: CongestionWindow,
     offers: Offers,
     /// When this replica last executed a batch or installed a fetched state. The replicated clock,
     /// by which rate limits are measured, advances only at those moments.
@@ -72,8 +64,6 @@ impl Mempool {
             pool: Pool::new(max_bytes_per_client),
             scheduler: Default::default(),
             estimates: Default::default(),
-            delay: Default::default(),
-            congestion_window: Default::default(),
             offers: Default::default(),
             executed_at: Default::default(),
         }
@@ -87,11 +77,11 @@ impl Mempool {
 
     /// Adds a verified item. The item counts against `room`, which is one of the quotas of its
     /// queue. Returns false if that quota is full, or if the item is already in the pool.
-    pub(crate) fn add(&mut self, item: BatchItem, room: Room, replica: &Observation<'_>) -> bool {
+    pub(crate) fn add(&mut self, item: BatchItem, room: Room, core: &Core) -> bool {
         let requester = requester_of(item.key());
-        let max_requests = max_requests(&replica.epoch.parameters);
-        let is_added = self.pool.insert(item, room, replica.now, max_requests);
-        self.pause_timers_for_debt(requester, replica);
+        let max_requests = max_requests(&core.epoch.parameters);
+        let is_added = self.pool.insert(item, room, core.now, max_requests);
+        self.pause_timers_for_debt(requester, core);
         is_added
     }
 
@@ -99,8 +89,8 @@ impl Mempool {
     /// debt"). A correct primary does not propose such requests (SC-4), and backups must not blame
     /// it for that delay. So they time the requests only from when the primary is allowed to
     /// propose them again.
-    fn pause_timers_for_debt(&mut self, requester: Requester, replica: &Observation<'_>) {
-        if let Some(end) = end_of_debt_hold(requester, self.executed_at, replica) {
+    fn pause_timers_for_debt(&mut self, requester: Requester, core: &Core) {
+        if let Some(end) = end_of_debt_hold(requester, self.executed_at, core) {
             self.pool.delay_timers(requester, end);
         }
     }
@@ -109,11 +99,11 @@ impl Mempool {
     /// release all queues that the primary was holding back, since the scheduler checks them again
     /// when it picks a batch. For clients that are still over their rate limit, we pause the timers
     /// by which a backup would blame the primary.
-    fn on_new_state(&mut self, replica: &Observation<'_>) {
-        self.executed_at = replica.now;
+    fn on_new_state(&mut self, core: &Core) {
+        self.executed_at = core.now;
         self.pool.end_all_holds();
         for requester in Vec::from_iter(self.pool.requesters()) {
-            self.pause_timers_for_debt(requester, replica);
+            self.pause_timers_for_debt(requester, core);
         }
     }
 
@@ -129,11 +119,12 @@ impl Mempool {
     }
 
     /// Removes the items that the batch just executed has completed or made invalid, and updates
-    /// the measurements for scheduling and batching.
-    pub(crate) fn on_executed(&mut self, executed: &BatchOutcome, replica: &Observation<'_>) {
-        let executor = replica.executor;
-        if replica.views.is_primary() {
-            self.scheduler.on_executed(&executed.items, replica);
+    /// the measurements for scheduling. Returns how many senders still have items, apart from those
+    /// that the primary was holding back.
+    pub(crate) fn on_executed(&mut self, executed: &BatchOutcome, core: &Core) -> usize {
+        let executor = &core.executor;
+        if core.views().is_primary() {
+            self.scheduler.on_executed(&executed.items, core);
         }
 
         let mut sessions = BTreeMap::new();
@@ -157,7 +148,7 @@ impl Mempool {
             self.remove_settled(session, through, executor.state());
         }
         if executed.planned || executed.changed_clients {
-            self.remove_invalid_items(replica);
+            self.remove_invalid_items(core);
         }
         if executed.changed_timers {
             self.pool.remove_void_of_replicas(|item| match item {
@@ -165,11 +156,10 @@ impl Mempool {
                 BatchItem::Request(_) | BatchItem::NextKey(_) => false,
             });
         }
-        self.delay.count_clients(replica.executed, &executed.items, &self.pool);
-        self.delay.measure_agreement(replica);
-        self.on_new_state(replica);
-        self.congestion_window.on_executed(replica.executed, replica.now);
-        self.schedule_offer(replica);
+        let waiting = self.pool.unheld_requesters();
+        self.on_new_state(core);
+        self.schedule_offer(core);
+        waiting
     }
 
     /// Removes a session's finished requests: those that have no operation left to execute.
@@ -191,18 +181,17 @@ impl Mempool {
     /// The remaining requests are marked as unproposed, unless they are in a batch after the
     /// fetched state. The reason is that a batch which the state transfer skipped might have
     /// refused a request, and that request must be proposed again.
-    pub(crate) fn on_state_fetched(&mut self, replica: &Observation<'_>) {
+    pub(crate) fn on_state_fetched(&mut self, core: &Core) {
         for client in self.pool.clients() {
             for session in self.pool.sessions_of(client) {
-                self.remove_settled(session, u64::MAX, replica.executor.state());
+                self.remove_settled(session, u64::MAX, core.executor.state());
             }
         }
-        self.remove_invalid_items(replica);
-        self.on_new_state(replica);
-        self.congestion_window.on_executed(replica.executed, replica.now);
+        self.remove_invalid_items(core);
+        self.on_new_state(core);
         self.pool.forget_proposed();
-        let accepted = replica.views.accepted(replica.executed.next());
-        for batch in accepted.filter_map(|(_, digest)| replica.batches.get(digest)) {
+        let accepted = core.views().accepted(core.executed().next());
+        for batch in accepted.filter_map(|(_, digest)| core.batches.get(digest)) {
             for item in batch.items() {
                 self.pool.mark_proposed(item.key());
             }
@@ -216,7 +205,6 @@ impl Mempool {
     /// same clients would be served first in every view, and the others never.
     pub(crate) fn on_enter_view(&mut self, now: Instant) {
         self.pool.begin_view();
-        self.congestion_window.begin_view();
         self.offers = Offers::due_at(now);
     }
 
@@ -227,61 +215,33 @@ impl Mempool {
     }
 
     /// Removes all items that can no longer have an effect.
-    pub(crate) fn remove_invalid_items(&mut self, replica: &Observation<'_>) {
-        self.pool.remove_void(|item| !replica.executor.is_open(item, replica.wall_clock));
+    pub(crate) fn remove_invalid_items(&mut self, core: &Core) {
+        self.pool.remove_void(|item| !core.executor.is_open(item, core.wall_clock));
     }
 
     // Batching, as the primary (NC-3).
 
-    /// The congestion window: once its unexecuted batches hold this many bytes, the primary stops
-    /// proposing.
-    pub(crate) fn congestion_window(&self, parameters: &Parameters) -> u64 {
-        self.congestion_window.bytes(parameters)
+    /// Releases the clients whose rate limit has held their requests back until now.
+    pub(crate) fn end_expired_holds(&mut self, now: Instant) {
+        self.pool.end_expired_holds(now);
     }
 
-    pub(crate) fn on_proposed(&mut self, seq: Seq, in_progress: u64, now: Instant) {
-        self.congestion_window.on_proposed(seq, in_progress, now);
-    }
-
-    /// Whether to hold the batch for this number back until more requests arrive.
-    pub(crate) fn should_delay_batch(
+    /// Returns the items of the next batch, and marks them as proposed. The batch should not exceed
+    /// `usual_bytes`, and `agreement_time` is how long agreement takes without any load.
+    pub(crate) fn take_batch(
         &mut self,
-        seq: Seq,
-        agreement_time: impl FnOnce() -> Span,
-        replica: &Observation<'_>,
-    ) -> bool {
-        self.pool.end_expired_holds(replica.now);
-        self.delay.should_delay(seq, &self.pool, agreement_time, replica)
-    }
-
-    /// Returns when the primary should try again to propose `seq`, because the wait for more
-    /// requests expires, or a rate-limited client may be served again.
-    pub(crate) fn batching_deadline(
-        &self,
-        seq: Seq,
-        agreement_time: impl FnOnce() -> Span,
-        replica: &Observation<'_>,
-    ) -> Option<Instant> {
-        self.pool
-            .hold_deadlines()
-            .chain(self.delay.deadline(seq, &self.pool, agreement_time, replica))
-            .min()
-    }
-
-    /// Returns the items of the next batch, and marks them as proposed.
-    pub(crate) fn take_batch(&mut self, replica: &Observation<'_>) -> Vec<BatchItem> {
-        self.delay.end();
+        usual_bytes: usize,
+        agreement_time: Span,
+        core: &Core,
+    ) -> Vec<BatchItem> {
         if self.pool.ready_requesters() == 0 {
             return Vec::new();
         }
-        // A batch usually takes at most half of the congestion window, so that the next batch can
-        // be sent while this one is being agreed on.
-        let half = usize::try_from(self.congestion_window(&replica.epoch.parameters) / 2);
         let conditions = Conditions {
-            replica,
+            core,
             estimates: &self.estimates,
-            agreement_time: self.delay.min_agreement(),
-            usual_bytes: half.unwrap_or(usize::MAX),
+            agreement_time,
+            usual_bytes,
             executed_at: self.executed_at,
         };
         self.scheduler.pick(&mut self.pool, &conditions)
@@ -297,7 +257,7 @@ mod invariants {
     impl Invariants for Mempool {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Mempool {
-                nested: pool, scheduler, estimates, delay, congestion_window, offers;
+                nested: pool, scheduler, estimates, offers;
                 fixed: executed_at;
             });
         }

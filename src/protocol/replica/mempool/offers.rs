@@ -4,7 +4,7 @@
 //! the keys of its waiting items, and the primary fetches those that it lacks and has room for.
 
 use super::{Mempool, Room, max_requests};
-use crate::observation::Observation;
+use crate::core::Core;
 use quorate_core::types::{Instant, RateLimit, ReplicaId, Span};
 use quorate_message::batch::ItemKey;
 use quorate_message::transport::MAX_OFFERED;
@@ -46,23 +46,23 @@ impl Mempool {
 
     /// Schedules the next message that lists this backup's waiting items for the primary (an
     /// offer). Call this when there may be items that have not been listed yet.
-    pub(crate) fn schedule_offer(&mut self, replica: &Observation<'_>) {
-        if replica.is_active_backup() {
-            self.offers.due = Some(self.offers.last.map_or(replica.now, |at| at.plus(INTERVAL)));
+    pub(crate) fn schedule_offer(&mut self, core: &Core) {
+        if core.is_active_backup() {
+            self.offers.due = Some(self.offers.last.map_or(core.now, |at| at.plus(INTERVAL)));
         }
     }
 
     /// Tells the primary again about the items that we last offered it before the time `before`,
     /// and that it still has not proposed. The caller has found that offers older than that must
     /// have been lost (TR-2).
-    pub(crate) fn repeat_offers(&mut self, before: Instant, replica: &Observation<'_>) {
+    pub(crate) fn repeat_offers(&mut self, before: Instant, core: &Core) {
         self.offers.repeats_before = before;
-        self.schedule_offer(replica);
+        self.schedule_offer(core);
     }
 
-    pub(crate) fn take_offer(&mut self, replica: &Observation<'_>) -> Option<Offer> {
-        let now = replica.now;
-        self.offers.due.take_if(|due| *due <= now).filter(|_| replica.is_active_backup())?;
+    pub(crate) fn take_offer(&mut self, core: &Core) -> Option<Offer> {
+        let now = core.now;
+        self.offers.due.take_if(|due| *due <= now).filter(|_| core.is_active_backup())?;
         let pause = self.offers.forwarded.excess(now, FORWARDED_BURST);
         if pause > Span::ZERO {
             self.offers.due = Some(now.plus(pause));
@@ -74,9 +74,9 @@ impl Mempool {
         }
         self.offers.last = Some(now);
         if items.len() == MAX_OFFERED {
-            self.schedule_offer(replica);
+            self.schedule_offer(core);
         }
-        let items = items.into_iter().map(|key| (key, is_first_open(key, replica))).collect();
+        let items = items.into_iter().map(|key| (key, is_first_open(key, core))).collect();
         Some(Offer { sent: now, items })
     }
 
@@ -104,23 +104,23 @@ impl Mempool {
         &self,
         from: ReplicaId,
         offer: &Offer,
-        replica: &Observation<'_>,
+        core: &Core,
     ) -> Vec<ItemKey> {
         let is_wanted = |(key, is_open): &&(ItemKey, bool)| {
             // `is_open` is the backup's claim that the request's first operation can still be
             // executed. If our state shows that it cannot, the backup is merely behind, so we do
             // not fetch the request. Once the backup has caught up, it will offer the request again
             // if any of its operations are left to execute.
-            self.pool.has_room(*key, Room::Of(from), max_requests(&replica.epoch.parameters))
-                && (!is_open || is_first_open(*key, replica))
+            self.pool.has_room(*key, Room::Of(from), max_requests(&core.epoch.parameters))
+                && (!is_open || is_first_open(*key, core))
         };
         offer.items.iter().filter(is_wanted).map(|(key, _)| *key).collect()
     }
 }
 
-fn is_first_open(key: ItemKey, replica: &Observation<'_>) -> bool {
+fn is_first_open(key: ItemKey, core: &Core) -> bool {
     let ItemKey::Request(key) = key else { return true };
-    replica.executor.state().status(key.client, key.session, key.first) == NumberStatus::Open
+    core.executor.state().status(key.client, key.session, key.first) == NumberStatus::Open
 }
 
 #[cfg(feature = "testing")]

@@ -46,7 +46,7 @@ pub enum Requester {
 }
 
 impl Requester {
-    pub(super) fn client(self) -> Option<ClientId> {
+    pub(crate) fn client(self) -> Option<ClientId> {
         match self {
             Requester::Client(client, _) => Some(client),
             Requester::NextKey(_) | Requester::TimerReport(_) => None,
@@ -84,7 +84,7 @@ struct RoomUse {
 /// tells the primary about its oldest items first, and times how long they wait.
 type Arrival = u64;
 
-pub(super) fn requester_of(key: ItemKey) -> Requester {
+pub(crate) fn requester_of(key: ItemKey) -> Requester {
     match key {
         ItemKey::Request(key) => Requester::Client(key.client, key.lane),
         ItemKey::NextKey(replica, _) => Requester::NextKey(replica),
@@ -150,7 +150,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    pub(super) fn new(max_bytes_each: usize) -> Pool {
+    pub(crate) fn new(max_bytes_each: usize) -> Pool {
         Pool {
             queues: BTreeMap::new(),
             ready: BTreeSet::new(),
@@ -238,12 +238,12 @@ impl Pool {
         self.queues.len() - self.held_back.len()
     }
 
-    pub(super) fn has_item_of(&self, requester: Requester) -> bool {
+    pub(crate) fn has_item_of(&self, requester: Requester) -> bool {
         self.queues.contains_key(&requester)
     }
 
     /// Returns the number of requesters with an item that may be proposed.
-    pub(super) fn ready_requesters(&self) -> usize {
+    pub(crate) fn ready_requesters(&self) -> usize {
         self.ready.len() - self.held_back.len()
     }
 
@@ -320,13 +320,13 @@ impl Pool {
     }
 
     /// Whether any queue is held back because its client or party has too much work in progress.
-    pub(super) fn has_full_window(&self) -> bool {
+    pub(crate) fn has_full_window(&self) -> bool {
         self.held_back.values().any(|hold| matches!(hold, Hold::ForProgress))
     }
 
     /// Returns the times from which the primary may again propose the requests of clients that have
     /// exceeded their rate limits.
-    pub(super) fn hold_deadlines(&self) -> impl Iterator<Item = Instant> {
+    pub(crate) fn hold_deadlines(&self) -> impl Iterator<Item = Instant> {
         self.held_back.values().filter_map(|hold| match hold {
             Hold::Until(end) => Some(*end),
             Hold::ForProgress => None,

@@ -23,11 +23,10 @@
 //! All this is the primary's private policy. Backups only make allowance for clients in debt, and
 //! replace a primary that misses the deadline for any other reason (VC-2).
 
-use super::batching_delay::batch_limits;
 use super::estimates::{Estimates, RequestSize};
 use super::pool::{Hold, Pool, Requester, requester_of};
 use super::turns::{Activity, Contender, Turn};
-use crate::observation::Observation;
+use crate::core::Core;
 use quorate_core::types::{ClientId, Instant, SessionId, Span};
 use quorate_execution::{ExecutedItem, ItemOutcome};
 use quorate_message::BatchItem;
@@ -100,7 +99,7 @@ struct ClientTurns {
 
 /// The measurements and limits that the scheduler needs to pick one batch from the pool.
 pub(super) struct Conditions<'a> {
-    pub(super) replica: &'a Observation<'a>,
+    pub(super) core: &'a Core,
     pub(super) estimates: &'a Estimates,
     /// The shortest time that agreement has taken.
     pub(super) agreement_time: Span,
@@ -125,7 +124,7 @@ impl Conditions<'_> {
 
     fn is_recent(&self, activity: Option<Instant>) -> bool {
         let active_time = self.agreement_time.times(ACTIVE_AGREEMENTS).max(MIN_ACTIVE_TIME);
-        activity.is_some_and(|at| self.replica.now.since(at) < active_time)
+        activity.is_some_and(|at| self.core.now.since(at) < active_time)
     }
 
     fn work_in_progress(&self, requester: Requester, pool: &Pool) -> Work {
@@ -143,19 +142,19 @@ impl Conditions<'_> {
 pub(super) fn end_of_debt_hold(
     requester: Requester,
     executed_at: Instant,
-    replica: &Observation<'_>,
+    core: &Core,
 ) -> Option<Instant> {
     let Requester::Client(client, lane) = requester else { return None };
-    let wait = replica.executor.wait_for_debt(client, lane);
-    Some(executed_at.plus(wait)).filter(|end| *end > replica.now)
+    let wait = core.executor.wait_for_debt(client, lane);
+    Some(executed_at.plus(wait)).filter(|end| *end > core.now)
 }
 
 impl Scheduler {
     /// Picks the items of a batch, and marks them as proposed. Marks the queues that must wait as
     /// held back.
     pub(super) fn pick(&mut self, pool: &mut Pool, conditions: &Conditions<'_>) -> Vec<BatchItem> {
-        let executor = conditions.replica.executor;
-        let (max_items, max_bytes) = batch_limits(&conditions.replica.epoch.parameters);
+        let executor = &conditions.core.executor;
+        let (max_items, max_bytes) = batch_limits(&conditions.core.epoch.parameters);
         let mut limit = conditions.usual_bytes.min(max_bytes);
         let mut picked = Vec::new();
         let mut total = RequestSize::default();
@@ -215,7 +214,7 @@ impl Scheduler {
         pool: &mut Pool,
         conditions: &Conditions<'_>,
     ) -> BTreeMap<Contender, Candidate> {
-        let replica = conditions.replica;
+        let replica = conditions.core;
         let mut candidates: BTreeMap<Contender, Candidate> = BTreeMap::new();
         pool.end_all_holds();
         for requester in Vec::from_iter(pool.requesters()) {
@@ -302,7 +301,7 @@ impl Scheduler {
     /// Updates the scheduler after a batch was executed, by noting which clients are active or have
     /// sent replays. If the batch reached its limit on work, execution has skipped the remaining
     /// requests, and the first of them gets the next turn.
-    pub(super) fn on_executed(&mut self, items: &[ExecutedItem], replica: &Observation<'_>) {
+    pub(super) fn on_executed(&mut self, items: &[ExecutedItem], core: &Core) {
         // In reverse, so that the first skipped request gets the next turn.
         for item in items.iter().rev() {
             let ItemKey::Request(RequestKey { client, lane, session, .. }) = item.key else {
@@ -314,12 +313,12 @@ impl Scheduler {
             if item.outcome == ItemOutcome::Unsigned && !self.clients.contains_key(&client) {
                 continue;
             }
-            let party = Contender::of(requester_of(item.key), replica.executor.state());
-            self.note_activity(party.clone(), client, replica.now);
+            let party = Contender::of(requester_of(item.key), core.executor.state());
+            self.note_activity(party.clone(), client, core.now);
 
             let own = self.clients.entry(client).or_default();
             if matches!(item.outcome, ItemOutcome::Repeated | ItemOutcome::Unsigned) {
-                own.distrusted_until = replica.now.plus(CAUTION);
+                own.distrusted_until = core.now.plus(CAUTION);
             }
             if item.outcome == ItemOutcome::Skipped {
                 own.sessions[lane as usize].give_to(session);
@@ -360,15 +359,24 @@ impl ClientTurns {
         // A request is charged to its client's rate limit only when it is executed, and a replayed
         // request is never charged. So we also limit the bytes that a rate-limited client has in
         // progress. Otherwise the client could get far more ordered than its rate allows (SC-4).
-        let Some(debt) = conditions.replica.executor.debt_if_limited(request.client) else {
+        let Some(debt) = conditions.core.executor.debt_if_limited(request.client) else {
             return true;
         };
-        if conditions.replica.now < self.distrusted_until {
+        if conditions.core.now < self.distrusted_until {
             return false;
         }
         let (_, size) = pool.item(ItemKey::Request(request));
         debt.has_room_for(in_progress + size.bytes)
     }
+}
+
+/// Maximum items in a batch, and maximum bytes of all items together.
+pub(crate) fn batch_limits(parameters: &quorate_message::Parameters) -> (usize, usize) {
+    /// Bytes of a batch besides its items: the timestamp and two lengths.
+    const OVERHEAD: u64 = 64;
+    let max_items = usize::try_from(parameters.batch_items).unwrap_or(usize::MAX);
+    let max_bytes = parameters.batch_bytes.saturating_sub(OVERHEAD);
+    (max_items, usize::try_from(max_bytes).unwrap_or(usize::MAX))
 }
 
 #[cfg(feature = "testing")]

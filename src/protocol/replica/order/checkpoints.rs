@@ -1,6 +1,5 @@
 //! Carries out what [`States`](crate::states::States) decides about checkpoints.
 
-use crate::observation::observe;
 use crate::states::Output;
 use crate::states::saved::SMALL_EFFORT;
 use crate::{Chore, Notice, Replica, Save};
@@ -16,7 +15,7 @@ impl Replica {
             Output::Diverged { certificate, own } => {
                 let seq = certificate.seq();
                 self.out.notice(Notice::Diverged { seq, certified: certificate.digest(), own });
-                self.sync.begin_transfer(certificate, observe!(self), &mut self.out);
+                self.sync.begin_transfer(certificate, &self.core, &mut self.out);
             }
             Output::WrongValue => {
                 self.out.notice(Notice::WrongValue(self.stable()));
@@ -24,14 +23,13 @@ impl Replica {
                 // The wrong value might have spread to two other places: the old states that we
                 // keep for downloads by others, and our own running state transfer, which reuses
                 // parts of our state. So we end those downloads and the transfer.
-                self.sync.lent_states.end_all();
-                self.sync.lent_states.free_returned_states(observe!(self), &mut self.out);
+                self.sync.recall_states(&self.core, &mut self.out);
                 self.sync.abandon_transfer(&mut self.out);
             }
             Output::FetchLatest => {
-                let latest = self.states.best().cloned().or(self.restored_certificate());
+                let latest = self.core.states.best().cloned().or(self.restored_certificate());
                 if let Some(latest) = latest.filter(|_| !self.is_in_transfer()) {
-                    self.sync.begin_transfer(latest, observe!(self), &mut self.out);
+                    self.sync.begin_transfer(latest, &self.core, &mut self.out);
                 }
             }
             Output::Compact => self.due.compaction = true,
@@ -43,10 +41,13 @@ impl Replica {
     /// skips each checkpoint for which this replica has already voted, even if the digest was
     /// different.
     pub(crate) fn vote_for_checkpoints(&mut self) {
-        let signable =
-            self.states.signable(self.id, &self.epoch, self.agreement.checkpoint_votes());
+        let signable = self.core.states.signable(
+            self.core.id,
+            &self.core.epoch,
+            self.core.agreement.checkpoint_votes(),
+        );
         for (seq, digest) in signable {
-            self.agreement.vote_for_checkpoint(seq, digest);
+            self.core.agreement.vote_for_checkpoint(seq, digest);
         }
     }
 
@@ -55,7 +56,8 @@ impl Replica {
         &mut self,
         certificate: Verified<CheckpointCertificate>,
     ) -> bool {
-        self.agreement.certify_start(&certificate) || self.states.on_certificate(certificate)
+        self.core.agreement.certify_start(&certificate)
+            || self.core.states.on_certificate(certificate)
     }
 
     /// Moves the window to a new stable checkpoint, and drops everything up to it (CP-2).
@@ -66,12 +68,12 @@ impl Replica {
         // If we have executed the whole window of sequence numbers, the primary has been unable to
         // propose while it waited for this checkpoint to move the window. We report progress, so
         // that the watchdog does not take that pause for a failure of the primary (VC-3).
-        if self.executed() >= self.agreement.window_end() {
-            self.watchdog.on_progress(self.now.instant);
+        if self.executed() >= self.core.agreement.window_end() {
+            self.watchdog.on_progress(self.core.now);
         }
-        self.agreement.make_stable(certificate, self.epoch_end());
+        self.core.agreement.make_stable(certificate, self.core.epoch_end());
         assert_eq!(self.stable(), seq, "the agreement and the states have one stable checkpoint");
-        self.proposals.retain_window(seq, self.agreement.window_end());
+        self.core.proposals.retain_window(seq, self.core.agreement.window_end());
         self.due.deletion = true;
         self.due.proposal = true;
     }
@@ -82,19 +84,19 @@ impl Replica {
     /// Saving slows a replica down. If all replicas had the same limit, they would all save at the
     /// same checkpoint, and clients would notice because no quorum would be running at full speed.
     pub(crate) fn saving_limit(&self) -> u64 {
-        let limit = self.settings.replay_bytes;
-        let own = limit - limit / 6 * u64::from(self.id.0 % 4);
+        let limit = self.core.settings.replay_bytes;
+        let own = limit - limit / 6 * u64::from(self.core.id.0 % 4);
 
         // At the end of an epoch, clients have to wait until its last state is saved. So we save
         // more often as the end approaches, which leaves little for that last save to write.
-        if observe!(self).needs_empty_batches() { own.min(SMALL_EFFORT) } else { own }
+        if self.core.needs_empty_batches() { own.min(SMALL_EFFORT) } else { own }
     }
 
     /// Saves the stable state if a restart would have to replay at least `limit` bytes of batches
     /// to reach it (CP-7).
     pub(crate) fn save_stable_state(&mut self, limit: u64) {
         if !self.is_halted()
-            && let Some(save) = self.states.take_due_save(limit)
+            && let Some(save) = self.core.states.take_due_save(limit)
         {
             self.save(save);
         }

@@ -23,7 +23,7 @@ impl Replica {
     pub(crate) fn compaction(&self) -> Compaction {
         Compaction {
             below: self.stable(),
-            saved: self.states.saved_and_certified(),
+            saved: self.core.states.saved_and_certified(),
             begins_epoch: false,
             head: self.compacted_head(),
         }
@@ -32,8 +32,11 @@ impl Replica {
     /// The first records of a log that begins at the stable checkpoint.
     fn compacted_head(&self) -> Vec<Record> {
         let first_state = self.epochs.proofs().last().map(|proof| proof.certificate.digest());
-        let mut head = vec![Record::Epoch(self.epoch.number(), first_state.unwrap_or_default())];
-        head.extend(self.agreement.log_head().into_iter().map(|record| self.with_batch(record)));
+        let mut head =
+            vec![Record::Epoch(self.core.epoch.number(), first_state.unwrap_or_default())];
+        head.extend(
+            self.core.agreement.log_head().into_iter().map(|record| self.with_batch(record)),
+        );
 
         // Our complaint, which says that we want a later view, must survive a restart, because some
         // peers may have left the view on account of it. If we forgot it, the remaining replicas
@@ -41,7 +44,7 @@ impl Replica {
         if self.wanted_view() > self.view() {
             head.push(Record::Complaint(self.wanted_view()));
         }
-        head.extend(self.watchdog.accusations.repeated().map(Record::Evidence));
+        head.extend(self.watchdog.accusations().repeated().map(Record::Evidence));
         head
     }
 }

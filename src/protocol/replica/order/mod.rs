@@ -10,16 +10,14 @@
 //! | Vote for a state, and make it stable, only when it is durable. | `checkpoints`, for `states/` |
 //! | Compact the log only after copying the records that are still needed. | `compaction` |
 //!
-//! Two files only matter for progress. `proposals` holds the proposals that are not accepted yet,
-//! and the times at which the others were accepted. `new_view` picks a quorum of view-changes whose
-//! batches the new primary can obtain.
+//! `new_view` only matters for progress. It picks a quorum of view-changes whose batches the new
+//! primary can obtain.
 
-pub(crate) mod batches;
+mod batches;
 mod checkpoints;
 mod compaction;
 mod execution;
 mod new_view;
 mod outputs;
-pub(crate) mod proposals;
 mod proposing;
 pub(crate) mod shared_checks;

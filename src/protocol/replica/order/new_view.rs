@@ -17,11 +17,11 @@ impl Replica {
     /// The new primary needs a quorum of view-changes, and every unexecuted batch that they carry
     /// over into the new view.
     pub(crate) fn try_send_new_view(&mut self) {
-        let candidates = self.agreement.new_view_candidates();
+        let candidates = self.core.agreement.new_view_candidates();
         let candidates = candidates.map(|signed| (signed.body.by, signed.clone())).collect();
         if let Some(picked) = self.choose_view_changes(candidates) {
             let authors = Vec::from_iter(picked.iter().map(|signed| signed.body.by));
-            let has_sent = self.agreement.send_new_view(&authors);
+            let has_sent = self.core.agreement.send_new_view(&authors);
             assert!(has_sent, "we have just picked a quorum of its candidates");
         }
     }
@@ -33,11 +33,11 @@ impl Replica {
     /// we first fetch the batches that the new-view would carry over. If that takes too long, we
     /// leave out a view-change that names a missing batch, and choose again.
     fn choose_view_changes(&mut self, mut candidates: Candidates) -> Option<Vec<Candidate>> {
-        let quorum = self.epoch.committee().quorum();
+        let quorum = self.core.epoch.committee().quorum();
         while candidates.len() >= quorum {
             let picked = self.pick_quorum(&candidates)?;
-            let missing = missing_batches(self.epoch.start(), &picked, |seq, digest| {
-                seq > self.executed() && !self.batches.has(digest)
+            let missing = missing_batches(self.core.epoch.start(), &picked, |seq, digest| {
+                seq > self.executed() && !self.core.batches.has(digest)
             });
             if missing.is_empty() {
                 return Some(picked);
@@ -60,7 +60,9 @@ impl Replica {
             let suspect = candidates
                 .values()
                 .map(|signed| &signed.body)
-                .find(|view_change| view_change.by != self.id && names_missing_batch(view_change))?
+                .find(|view_change| {
+                    view_change.by != self.core.id && names_missing_batch(view_change)
+                })?
                 .by;
             candidates.remove(&suspect);
         }
@@ -69,9 +71,10 @@ impl Replica {
 
     /// Our own view-change, and those of the lowest ids that complete a quorum.
     fn pick_quorum(&self, candidates: &Candidates) -> Option<Vec<Candidate>> {
-        let own = candidates.get(&self.id)?;
-        let others = candidates.values().filter(|other| other.body.by != self.id);
-        let mut picked = Vec::from_iter(others.take(self.epoch.committee().quorum() - 1).cloned());
+        let own = candidates.get(&self.core.id)?;
+        let others = candidates.values().filter(|other| other.body.by != self.core.id);
+        let mut picked =
+            Vec::from_iter(others.take(self.core.epoch.committee().quorum() - 1).cloned());
         picked.push(own.clone());
         picked.sort_by_key(|candidate| candidate.body.by);
         Some(picked)
@@ -80,12 +83,12 @@ impl Replica {
     /// Whether this new primary still has time to wait for missing batches. The first call in a
     /// view starts that time.
     fn may_wait_for_batches(&mut self) -> bool {
-        let now = self.now.instant;
+        let now = self.core.now;
 
         // Our own timeout may have grown while that of a backup has not. If we waited by ours, that
         // backup would complain before we had begun, and a faulty one could then end our view.
-        let patience = self.settings.view_change_timeout.halved();
-        let missing_since = *self.proposals.missing_batches_since.get_or_insert(now);
+        let patience = self.core.settings.view_change_timeout.halved();
+        let missing_since = *self.core.proposals.missing_batches_since.get_or_insert(now);
         now.since(missing_since) < patience
     }
 
@@ -94,7 +97,7 @@ impl Replica {
     pub(super) fn fetch_chosen_batches(&mut self, body: &NewView) {
         for PrePrepare { seq, digest, .. } in body.pre_prepares.iter().map(|signed| &signed.body) {
             self.mark_proposed(*seq, *digest);
-            if !self.batches.has(*digest) && *seq > self.stable() {
+            if !self.core.batches.has(*digest) && *seq > self.stable() {
                 let holders = body
                     .view_changes
                     .iter()

@@ -12,8 +12,7 @@
 //! A handler may call the agreement again, and the outputs of that call go to the end of the queue.
 //! So by the time an event is handled, a stable checkpoint may already cover its sequence number.
 
-use super::proposals::Proposals;
-use crate::observation::observe;
+use crate::core::proposals::Proposals;
 use crate::sync::fetches::{Missing, Whereabouts};
 use crate::{Notice, Outgoing, Record, Replica, To};
 use quorate_core::types::{Digest, ReplicaId, Seq};
@@ -45,13 +44,13 @@ impl Replica {
     pub(super) fn with_batch(&self, record: pbft::Record) -> Record {
         match record {
             pbft::Record::PrePrepare(proposal) => {
-                let batch = self.batches.voted_for(proposal.body.digest);
+                let batch = self.core.batches.voted_for(proposal.body.digest);
                 Record::PrePrepare(proposal.into_inner(), batch)
             }
             pbft::Record::Chosen(proposal) => Record::PrePrepare(proposal.into_inner(), None),
             pbft::Record::Prepare(vote) => Record::Prepare(vote.into_inner()),
             pbft::Record::Prepared(certificate) => {
-                let batch = self.batches.voted_for(certificate.digest());
+                let batch = self.core.batches.voted_for(certificate.digest());
                 Record::Prepared(certificate.into_inner(), batch)
             }
             pbft::Record::Checkpoint(vote) => Record::Checkpoint(vote.into_inner()),
@@ -75,11 +74,11 @@ impl Replica {
                 return;
             }
             Message::Prepare(vote) => {
-                self.proposals.on_voted(vote.body.seq, self.now.instant);
+                self.core.proposals.on_voted(vote.body.seq, self.core.now);
                 PeerMessage::Prepare(vote.into_inner())
             }
             Message::Commit(vote) => {
-                self.proposals.on_voted(vote.body.seq, self.now.instant);
+                self.core.proposals.on_voted(vote.body.seq, self.core.now);
                 PeerMessage::Commit(vote.into_inner())
             }
             Message::Checkpoint(vote) => PeerMessage::Checkpoint(vote.into_inner()),
@@ -96,12 +95,12 @@ impl Replica {
     /// since they can show it to us if our disk loses it (ST-5). But broadcasting large
     /// view-changes would saturate all links, even for a view whose primary is dead (TR-8).
     fn send_view_change(&mut self, signed: Signed<ViewChange>) {
-        let primary = self.epoch.committee().primary(signed.body.view);
-        match observe!(self).long_broadcast(wire::size(&signed.body)) {
+        let primary = self.core.epoch.committee().primary(signed.body.view);
+        match self.core.long_broadcast(wire::size(&signed.body)) {
             None => self.out.send(To::Everyone, PeerMessage::ViewChange(signed)),
-            Some(_) if primary == self.id => {}
+            Some(_) if primary == self.core.id => {}
             Some(time) => {
-                self.watchdog.on_large_view_change(time, self.now.instant);
+                self.watchdog.on_large_view_change(time, self.core.now);
                 self.out.send(To::Peer(primary), PeerMessage::ViewChange(signed));
             }
         }
@@ -116,7 +115,7 @@ impl Replica {
                 }
             }
             ReservableVote::Prepare(prepare) => {
-                self.proposals.on_voted(prepare.body.seq, self.now.instant);
+                self.core.proposals.on_voted(prepare.body.seq, self.core.now);
                 self.out.send_reserved(To::Everyone, vote, None);
             }
         }
@@ -125,9 +124,9 @@ impl Replica {
     /// Returns the batch of a proposal by this replica, and the peers to send it to. A peer that
     /// has not received the earlier proposals yet may be left out (NC-3).
     fn address(&mut self, proposal: &PrePrepare) -> (Option<Batch>, Vec<To>) {
-        let batch = self.batches.voted_for(proposal.digest);
+        let batch = self.core.batches.voted_for(proposal.digest);
         let bytes = batch.as_ref().map_or(0, Batch::size) as u64;
-        (batch, self.sync.proposal_recipients(proposal.seq, bytes, observe!(self)))
+        (batch, self.sync.proposal_recipients(proposal.seq, bytes, &self.core))
     }
 
     // Events.
@@ -158,9 +157,9 @@ impl Replica {
         if seq <= self.stable() {
             return;
         }
-        self.report_evidence(self.proposals.conflict_with_rejected(proposal));
-        self.proposals.on_accepted(seq, self.now.instant);
-        self.sync.fetches.remove(Missing::Proposal(seq));
+        self.report_evidence(self.core.proposals.conflict_with_rejected(proposal));
+        self.core.proposals.on_accepted(seq, self.core.now);
+        self.sync.on_found(Missing::Proposal(seq));
         self.mark_proposed(seq, digest);
         self.fetch_batch(digest, Whereabouts::unknown(seq));
     }
@@ -168,30 +167,30 @@ impl Replica {
     fn on_counted(&mut self, by: ReplicaId, VoteId { kind, seq, .. }: VoteId, digest: Digest) {
         if kind == VoteKind::Prepare {
             self.send_conflicting_proposal(seq, digest, by);
-            self.sync.deliveries.on_prepare(by, seq);
+            self.sync.on_prepare(by, seq);
 
             // A prepare also says that its author has checked the clients' signatures in the batch,
             // which may save us that work (OP-1).
             self.measure_checker(by, seq);
             self.try_accept(seq);
         }
-        self.sync.note_missing_proposal(seq, observe!(self), &mut self.out);
+        self.sync.note_missing_proposal(seq, &self.core, &mut self.out);
     }
 
     /// Obtains the batch that was decided for a sequence number, if it is missing, so that it can
     /// be executed.
     fn on_decided(&mut self, seq: Seq, digest: Digest) {
-        let Some(certificate) = self.agreement.certificates().decided(seq) else { return };
+        let Some(certificate) = self.core.agreement.certificates().decided(seq) else { return };
         self.out.notice(Notice::Decided(seq, digest, certificate.view()));
-        if self.batches.has(digest) {
+        if self.core.batches.has(digest) {
             return;
         }
-        match self.proposals.pending(seq).filter(|pending| pending.body.digest() == digest) {
+        match self.core.proposals.pending(seq).filter(|pending| pending.body.digest() == digest) {
             // Correct replicas have voted for this batch, so we need not check its signatures.
             Some(pending) => self.store_batch(pending.body.clone().exempt()),
             None => {
                 let voters = certificate.voters().collect();
-                let primary = Some(self.epoch.committee().primary(certificate.view()));
+                let primary = Some(self.core.epoch.committee().primary(certificate.view()));
                 self.fetch_batch(digest, Whereabouts { seq, voters, primary });
             }
         }
@@ -199,9 +198,8 @@ impl Replica {
 
     fn on_left_view(&mut self, undecided: &[(Seq, Digest)]) {
         self.requeue_requests(undecided);
-        self.proposals = Proposals::default();
-        self.sync.peers.note_view_change(self.now.instant);
-        self.sync.fetches.remove_proposals();
+        self.core.proposals = Proposals::default();
+        self.sync.on_left_view(self.core.now);
     }
 
     fn on_entered(&mut self, entered: &EnteredView) {
@@ -211,29 +209,30 @@ impl Replica {
         // Reads wait until we have executed every batch for which we sent a commit. The new view
         // may have dropped some of those batches, and an idle cluster would never execute their
         // sequence numbers. So we release the reads that wait for them.
-        let views = self.agreement.views();
+        let views = self.core.agreement.views();
         assert_eq!(views.last_entered(), view, "no handler of an event enters a view");
         let is_ruled_out = |prepared_in, seq| views.is_ruled_out(prepared_in, seq);
         let last_chosen = views.chosen_by(entered);
         self.reads.rebase_barrier(view, last_chosen, self.executed(), is_ruled_out);
 
-        self.watchdog.on_enter_view(view, self.epoch.committee(), self.now.instant);
+        self.watchdog.on_enter_view(view, self.core.epoch.committee(), self.core.now);
         self.update_empty_batch_timer();
 
         // The order of these calls matters. The first marks all waiting requests as unproposed. The
         // second marks requests as proposed again if the new-view carries their batch over. The
         // third then tells the new primary about only the remaining requests.
-        self.mempool.on_enter_view(self.now.instant);
+        self.mempool.on_enter_view(self.core.now);
         self.fetch_chosen_batches(&entered.body);
         self.tick_offers();
+        self.proposer.on_enter_view();
         self.due.deletion = true;
         self.due.proposal = true;
 
         // In a new view, peers skip their votes on batches that they have already decided, until a
         // periodic status message shows that somebody needs them. If we need those votes, we send
         // our status message now (VC-12).
-        if self.provable_through() < last_chosen {
-            self.sync.peers.schedule_status(self.now.instant);
+        if self.core.provable_through() < last_chosen {
+            self.sync.send_status_now(self.core.now);
         }
     }
 }

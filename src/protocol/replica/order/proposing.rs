@@ -1,50 +1,48 @@
 //! Proposing batches as the primary, and receiving them as a backup (NC-3 to NC-5, NC-13).
 
-use crate::observation::observe;
+use crate::proposer::{Decision, Situation};
 use crate::sync::fetches::Missing;
 use crate::sync::sources::Download;
 use crate::{Replica, To};
-use quorate_core::types::{Digest, ReplicaId, Seq};
+use quorate_core::types::{Digest, Instant, ReplicaId, Seq};
 use quorate_message::{Batch, PrePrepare, Proposed, Reject, Signed, Verified, VerifiedBatch};
 use quorate_pbft::Admission;
 
 impl Replica {
-    /// Proposes a batch of waiting requests, if the pipeline and the batching delay allow that.
-    /// Returns whether it did.
+    /// Proposes a batch of waiting requests if the proposer says so, and returns whether it did.
     pub(crate) fn propose_next(&mut self) -> bool {
-        let Some(seq) = self.next_seq_to_propose() else { return false };
-        let agreement_time = || self.watchdog.timeouts.agreement_time();
-        let should_delay = self.mempool.should_delay_batch(seq, agreement_time, observe!(self));
-        if should_delay && !self.is_empty_batch_due() {
+        let core = &self.core;
+        let Some(seq) = self.proposer.next_seq(core) else { return false };
+        self.mempool.end_expired_holds(core.now);
+        let situation =
+            Situation::before(seq, self.mempool.pool(), self.sync.peers(), &self.watchdog, core);
+        let decision = self.proposer.decide(&situation);
+        if decision == Decision::Wait {
             return false;
         }
-        let items = self.mempool.take_batch(observe!(self));
-        if items.is_empty() && !self.is_empty_batch_due() {
+        let usual_bytes = self.proposer.usual_batch_bytes(&core.epoch.parameters);
+        let items = self.mempool.take_batch(usual_bytes, self.proposer.min_agreement(), core);
+        if items.is_empty() && decision != Decision::ProposeEvenIfEmpty {
             return false;
         }
         // The batch's timestamp is our wall-clock time, because backups compare it with their own
         // clocks. We cannot use the replicated clock, which earlier batches have set, since that
         // may be ahead of the backups' clocks.
-        let batch = Batch::new(self.now.wall, items);
+        let batch = Batch::new(self.core.wall_clock, items);
 
-        let in_progress =
-            observe!(self).proposed_bytes_above(self.executed()) + batch.size() as u64;
-        self.mempool.on_proposed(seq, in_progress, self.now.instant);
-        self.agreement.propose(seq, batch.digest());
-        self.batches.add(batch);
+        self.proposer.on_proposed(seq, batch.size(), core);
+        self.core.agreement.propose(seq, batch.digest());
+        self.core.batches.add(batch);
         true
     }
 
-    /// The next sequence number to propose, if this replica may propose now, and has room in its
-    /// pipeline.
-    pub(crate) fn next_seq_to_propose(&self) -> Option<Seq> {
-        let next = self.agreement.next_seq(self.executed())?;
-        let replica = observe!(self);
-        let in_flight = next.previous().since(self.executed());
-        let has_room = in_flight < replica.pipeline()
-            && replica.proposed_bytes_above(self.executed())
-                < self.mempool.congestion_window(&self.epoch.parameters);
-        has_room.then_some(next)
+    /// Returns when this primary may have to propose a batch, even if no further request arrives.
+    pub(crate) fn proposal_deadline(&self) -> Option<Instant> {
+        let core = &self.core;
+        let seq = self.proposer.next_seq(core)?;
+        let situation =
+            Situation::before(seq, self.mempool.pool(), self.sync.peers(), &self.watchdog, core);
+        self.proposer.deadline(&situation)
     }
 
     /// Handles a proposal. It comes either directly from the primary, or from a backup in response
@@ -58,14 +56,14 @@ impl Replica {
         let PrePrepare { seq, digest, by, .. } = proposal.body;
         let bytes = batch.size();
         if from == by {
-            self.sync.on_primary_proposal(from, seq, bytes, self.now.instant);
+            self.sync.on_primary_proposal(from, seq, bytes, self.core.now);
         }
         // If we are fetching this batch, a certificate names it. So we need the batch even if we
         // reject the proposal, for example because we have left its view.
-        let wanted = self.sync.fetches.contains(Missing::Batch(digest)).then(|| batch.clone());
+        let wanted = self.sync.fetches().contains(Missing::Batch(digest)).then(|| batch.clone());
         let mut result = self.on_pre_prepare(proposal, batch);
         if let Some(batch) = wanted.and_then(Proposed::exempt)
-            && self.sync.fetches.contains(Missing::Batch(digest))
+            && self.sync.fetches().contains(Missing::Batch(digest))
         {
             result = self.on_batch(batch);
         }
@@ -73,8 +71,8 @@ impl Replica {
         // We count the fetch as answered only if the response has given us the proposal that we
         // were missing. If a useless response counted too, we would fetch again immediately,
         // instead of after a timeout.
-        if from != by && observe!(self).voters_for_missing_proposal(seq).is_empty() {
-            self.sync.on_response(from, &Download::Proposal(seq), bytes, observe!(self));
+        if from != by && self.core.voters_for_missing_proposal(seq).is_empty() {
+            self.sync.on_response(from, &Download::Proposal(seq), bytes, &self.core);
         }
         result
     }
@@ -95,10 +93,10 @@ impl Replica {
         if admission == Admission::Accepted {
             // We have already accepted this proposal, but the copy may bring a batch that we still
             // lack.
-            let missing = batch.exempt().filter(|batch| !self.batches.has(batch.digest()));
+            let missing = batch.exempt().filter(|batch| !self.core.batches.has(batch.digest()));
             return self.on_batch(missing.ok_or(Reject::Duplicate)?);
         }
-        if !observe!(self).has_room_for_proposal(proposal.body.seq) {
+        if !self.core.has_room_for_proposal(proposal.body.seq) {
             return Err(Reject::AboveWindow);
         }
         match batch {
@@ -119,32 +117,32 @@ impl Replica {
         batch: VerifiedBatch,
     ) {
         assert_eq!(batch.digest(), proposal.body.digest, "the checked batch is the proposed one");
-        self.proposals.pending.remove(&proposal.body.seq);
-        if self.agreement.accept(proposal).is_ok() {
-            self.sync.fetches.remove(Missing::Batch(batch.digest()));
-            self.batches.add(batch.into_batch());
+        self.core.proposals.pending.remove(&proposal.body.seq);
+        if self.core.agreement.accept(proposal).is_ok() {
+            self.sync.on_found(Missing::Batch(batch.digest()));
+            self.core.batches.add(batch.into_batch());
         }
     }
 
     /// Rejects a proposal with an invalid batch, and keeps it as possible evidence.
     pub(super) fn reject_proposal(&mut self, proposal: Verified<Signed<PrePrepare>>) {
         let seq = proposal.body.seq;
-        self.report_evidence(self.proposals.conflict_with_rejected(&proposal));
-        let pending = self.proposals.pending(seq);
+        self.report_evidence(self.core.proposals.conflict_with_rejected(&proposal));
+        let pending = self.core.proposals.pending(seq);
         self.report_evidence(pending.and_then(|pending| proposal.conflict(&pending.proposal)));
-        self.proposals.rejected.entry(seq).or_insert(proposal);
+        self.core.proposals.rejected.entry(seq).or_insert(proposal);
     }
 
     /// Sends the accepted proposal to a backup that prepared another digest, once for each slot.
     ///
     /// That backup then holds two conflicting pre-prepares: evidence against the primary.
     pub(super) fn send_conflicting_proposal(&mut self, seq: Seq, digest: Digest, to: ReplicaId) {
-        let Some(slot) = self.agreement.views().slot(seq) else { return };
-        if slot.digest() == Some(digest) || self.proposals.conflicts_shown.contains(&seq) {
+        let Some(slot) = self.core.agreement.views().slot(seq) else { return };
+        if slot.digest() == Some(digest) || self.core.proposals.conflicts_shown.contains(&seq) {
             return;
         }
-        let Some(message) = self.batches.proposal_message(slot) else { return };
-        self.proposals.conflicts_shown.insert(seq);
+        let Some(message) = self.core.batches.proposal_message(slot) else { return };
+        self.core.proposals.conflicts_shown.insert(seq);
         // We send the message only after the log is synced, because the proposal might be our own,
         // and not on disk yet.
         self.out.send(To::Peer(to), message);

@@ -12,9 +12,8 @@
 //! A backup accepts the timestamp of a batch in the same way: either it is close to the backup's
 //! own clock, or `W` other replicas have voted for the batch (NC-6).
 
-use super::proposals::{BatchState, PendingProposal};
 use crate::Replica;
-use crate::observation::observe;
+use crate::core::proposals::{BatchState, PendingProposal};
 use quorate_core::types::{
     Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View,
 };
@@ -90,14 +89,14 @@ impl Replica {
     ) -> Result<(), Reject> {
         let seq = proposal.body.seq;
         let time = batch.time();
-        let now = self.now.instant;
-        self.report_evidence(self.proposals.conflict_with_rejected(&proposal));
-        let refused = self.proposals.rejected.get(&seq);
+        let now = self.core.now;
+        self.report_evidence(self.core.proposals.conflict_with_rejected(&proposal));
+        let refused = self.core.proposals.rejected.get(&seq);
         if refused.is_some_and(|refused| refused.body.digest == batch.digest()) {
             // This batch already failed verification.
             return Err(Reject::Duplicate);
         }
-        let earlier = self.proposals.pending(seq).cloned();
+        let earlier = self.core.proposals.pending(seq).cloned();
         let is_known =
             earlier.as_ref().is_some_and(|earlier| earlier.body.digest() == batch.digest());
         if !is_known && let Some(earlier) = earlier {
@@ -115,14 +114,14 @@ impl Replica {
                 return Err(Reject::EmptyBatchTooSoon);
             }
             let body = BatchState::Unverified(batch);
-            self.proposals.pending.insert(seq, PendingProposal { proposal, body, since: now });
+            self.core.proposals.pending.insert(seq, PendingProposal { proposal, body, since: now });
         }
 
         self.try_accept(seq);
 
         // The errors below do not discard the proposal. They only tell the metrics why it has not
         // been accepted yet.
-        if self.proposals.pending(seq).is_none() {
+        if self.core.proposals.pending(seq).is_none() {
             return Ok(());
         }
         if !self.is_time_near(time) {
@@ -134,10 +133,11 @@ impl Replica {
     /// Accepts a pending proposal if the signatures and the timestamp of its batch are known to be
     /// good. Otherwise starts the signature check, if it is due.
     pub(crate) fn try_accept(&mut self, seq: Seq) {
-        let Some(pending) = self.proposals.pending(seq) else { return };
-        let slot = self.agreement.views().slot(seq);
-        let vouched_for =
-            slot.and_then(|slot| pending.checked_by_others(slot, self.epoch.committee(), self.id));
+        let Some(pending) = self.core.proposals.pending(seq) else { return };
+        let slot = self.core.agreement.views().slot(seq);
+        let vouched_for = slot.and_then(|slot| {
+            pending.checked_by_others(slot, self.core.epoch.committee(), self.core.id)
+        });
         let PendingProposal { proposal, body, since } = pending.clone();
         if let Some(genuine) = vouched_for {
             return self.accept_checked(proposal, genuine);
@@ -154,14 +154,14 @@ impl Replica {
             // the others, this limit does not hold us up, because the code above accepts a batch
             // that `f + 1` of them have voted for.
             BatchState::Verified(batch)
-                if observe!(self).may_vote_ahead(seq, &batch.clone().into_batch()) =>
+                if self.core.may_vote_ahead(seq, &batch.clone().into_batch()) =>
             {
                 self.accept_checked(proposal, batch)
             }
             BatchState::Unverified(batch) if self.must_check(seq, &batch, since) => {
                 self.out.check(batch.clone());
                 let body = BatchState::Checking(batch);
-                self.proposals.pending.insert(seq, PendingProposal { proposal, body, since });
+                self.core.proposals.pending.insert(seq, PendingProposal { proposal, body, since });
             }
             BatchState::Verified(_) | BatchState::Unverified(_) | BatchState::Checking(_) => {}
         }
@@ -170,7 +170,7 @@ impl Replica {
     /// Tries again to accept the verified proposals, which may have been too far ahead of this
     /// replica's execution until now (NC-13).
     pub(super) fn try_accept_pending(&mut self) {
-        let pending = self.proposals.all_pending();
+        let pending = self.core.proposals.all_pending();
         let verified =
             pending.filter(|(_, pending)| matches!(pending.body, BatchState::Verified(_)));
         for seq in Vec::from_iter(verified.map(|(seq, _)| seq)) {
@@ -184,9 +184,9 @@ impl Replica {
     /// transit. The extra tolerance equals the time that we let a request wait before we complain
     /// about the primary. We use that time because it grows automatically on a slow network.
     fn is_time_near(&self, time: Timestamp) -> bool {
-        let age = self.watchdog.timeouts.deadline();
-        let delay = if time < self.now.wall { age } else { Span::ZERO };
-        time.distance(self.now.wall) <= self.epoch.parameters.time_tolerance.plus(delay)
+        let age = self.watchdog.timeouts().deadline();
+        let delay = if time < self.core.wall_clock { age } else { Span::ZERO };
+        time.distance(self.core.wall_clock) <= self.core.epoch.parameters.time_tolerance.plus(delay)
     }
 
     /// Whether to accept an empty batch now.
@@ -195,28 +195,29 @@ impl Replica {
     /// busy. An epoch that ends needs empty batches to reach its last sequence number, and then
     /// they are not limited (CP-4).
     fn accepts_empty_batch(&mut self) -> bool {
-        if observe!(self).needs_empty_batches() {
+        if self.core.needs_empty_batches() {
             return true;
         }
         let burst = EMPTY_BATCH_INTERVAL.times(MAX_EMPTY_BATCHES_AT_ONCE);
-        self.empty_batch_limit.try_charge(self.now.instant, EMPTY_BATCH_INTERVAL, burst)
+        self.empty_batch_limit.try_charge(self.core.now, EMPTY_BATCH_INTERVAL, burst)
     }
 
     /// Whether this replica must check the clients' signatures in a batch itself now, instead of
     /// relying on the votes of the backups whose turn it is to check them (OP-2).
     fn must_check(&self, seq: Seq, batch: &UnverifiedBatch, since: Instant) -> bool {
-        let now = self.now.instant;
-        let must_replace =
-            |checker: &ReplicaId| *checker == self.id || !self.checkers.is_trusted(*checker, now);
-        batch.signatures() < self.settings.shared_checks_min_requests
-            || now.since(since) >= self.watchdog.timeouts.check_timeout()
-            || checkers(self.epoch.committee(), self.view(), seq)
+        let now = self.core.now;
+        let must_replace = |checker: &ReplicaId| {
+            *checker == self.core.id || !self.checkers.is_trusted(*checker, now)
+        };
+        batch.signatures() < self.core.settings.shared_checks_min_requests
+            || now.since(since) >= self.watchdog.timeouts().check_timeout()
+            || checkers(self.core.epoch.committee(), self.view(), seq)
                 .any(|checker| must_replace(&checker))
     }
 
     /// The digests of the batches whose signature checks this replica still waits for.
     pub fn awaited_checks(&self) -> impl Iterator<Item = Digest> {
-        self.proposals.all_pending().filter_map(|(_, pending)| match &pending.body {
+        self.core.proposals.all_pending().filter_map(|(_, pending)| match &pending.body {
             BatchState::Checking(batch) => Some(batch.digest()),
             BatchState::Unverified(_) | BatchState::Verified(_) => None,
         })
@@ -235,7 +236,7 @@ impl Replica {
 
         // A batch may contain key announcements and timer reports, whose signatures are valid in
         // only one epoch. So the result of a check in another epoch says nothing about this one.
-        if epoch != self.epoch.number() {
+        if epoch != self.core.epoch.number() {
             return (None, Err(Reject::OtherEpoch));
         }
         let is_checking = |body: &BatchState| match body {
@@ -243,6 +244,7 @@ impl Replica {
             BatchState::Unverified(_) | BatchState::Verified(_) => false,
         };
         let waiting: Vec<Seq> = self
+            .core
             .proposals
             .all_pending()
             .filter(|(_, pending)| is_checking(&pending.body))
@@ -251,13 +253,13 @@ impl Replica {
         if waiting.is_empty() {
             return (None, Ok(()));
         }
-        let proposer = self.agreement.views().primary();
+        let proposer = self.core.agreement.views().primary();
         for seq in waiting {
-            let pending = self.proposals.pending.remove(&seq).expect("it was found above");
+            let pending = self.core.proposals.pending.remove(&seq).expect("it was found above");
             match &verdict {
                 Ok(batch) => {
                     let body = BatchState::Verified(batch.clone());
-                    self.proposals.pending.insert(seq, PendingProposal { body, ..pending });
+                    self.core.proposals.pending.insert(seq, PendingProposal { body, ..pending });
                     self.try_accept(seq);
                 }
                 Err(_) => self.reject_proposal(pending.proposal),
@@ -269,12 +271,12 @@ impl Replica {
     /// Returns when this replica stops waiting for others to check a batch.
     pub(crate) fn shared_check_deadline(&self) -> Option<Instant> {
         let since = self.awaiting_others().map(|(_, pending)| pending.since).min();
-        since.map(|since| since.plus(self.watchdog.timeouts.check_timeout()))
+        since.map(|since| since.plus(self.watchdog.timeouts().check_timeout()))
     }
 
     /// Returns the proposals that wait for others to check their signatures.
     fn awaiting_others(&self) -> impl Iterator<Item = (Seq, &PendingProposal)> {
-        self.proposals.all_pending().filter(|(_, pending)| {
+        self.core.proposals.all_pending().filter(|(_, pending)| {
             matches!(pending.body, BatchState::Unverified(_))
                 && self.is_time_near(pending.body.time())
         })
@@ -282,23 +284,24 @@ impl Replica {
 
     /// Checks the batches that others did not check in time.
     pub(crate) fn tick_shared_checks(&mut self) {
-        if self.shared_check_deadline().is_none_or(|due| due > self.now.instant) {
+        if self.shared_check_deadline().is_none_or(|due| due > self.core.now) {
             return;
         }
-        let now = self.now.instant;
-        let timeout = self.watchdog.timeouts.check_timeout();
+        let now = self.core.now;
+        let timeout = self.watchdog.timeouts().check_timeout();
         let overdue: Vec<(Seq, Digest)> = self
             .awaiting_others()
             .filter(|(_, pending)| now.since(pending.since) >= timeout)
             .map(|(seq, pending)| (seq, pending.body.digest()))
             .collect();
         for (seq, digest) in overdue {
-            let slot = self.agreement.views().slot(seq);
+            let slot = self.core.agreement.views().slot(seq);
             let votes = || slot.into_iter().flat_map(|slot| slot.prepares().matching(digest));
             let is_silent =
-                |id: &ReplicaId| *id != self.id && !votes().any(|vote| vote.body.by == *id);
-            for checker in checkers(self.epoch.committee(), self.view(), seq).filter(is_silent) {
-                self.checkers.distrust(checker, now, self.watchdog.timeouts.check_timeout());
+                |id: &ReplicaId| *id != self.core.id && !votes().any(|vote| vote.body.by == *id);
+            for checker in checkers(self.core.epoch.committee(), self.view(), seq).filter(is_silent)
+            {
+                self.checkers.distrust(checker, now, self.watchdog.timeouts().check_timeout());
             }
             self.try_accept(seq);
         }
@@ -308,14 +311,15 @@ impl Replica {
     /// its vote took, and stops relying on that backup if it is slow.
     pub(crate) fn measure_checker(&mut self, by: ReplicaId, seq: Seq) {
         let awaited = self
+            .core
             .proposals
             .pending(seq)
             .filter(|batch| matches!(batch.body, BatchState::Unverified(_)));
         let Some(since) = awaited.map(|batch| batch.since) else { return };
         let is_checker =
-            checkers(self.epoch.committee(), self.view(), seq).any(|checker| checker == by);
-        if is_checker && self.checkers.record(by, self.now.instant.since(since)) {
-            self.checkers.distrust(by, self.now.instant, self.watchdog.timeouts.check_timeout());
+            checkers(self.core.epoch.committee(), self.view(), seq).any(|checker| checker == by);
+        if is_checker && self.checkers.record(by, self.core.now.since(since)) {
+            self.checkers.distrust(by, self.core.now, self.watchdog.timeouts().check_timeout());
         }
     }
 }

@@ -9,10 +9,10 @@
 //! batch that started the timer. After a restart, it measures the whole time again. A state
 //! transfer does not restart the measurement, because a faulty primary can cause transfers at will.
 
+use crate::core::Core;
 use crate::epoch::voting_keys::VotingKeys;
-use crate::observation::Observation;
-use crate::sync::catch_up::IDLE_FACTOR;
-use crate::sync::peers::Peers;
+use crate::peers::IDLE_FACTOR;
+use crate::peers::Peers;
 use crate::{Effects, To};
 use quorate_core::types::{Instant, Seq, Span};
 use quorate_message::{MAX_REPORTED_TIMERS, PeerMessage, Signed, TimerReport, Verified};
@@ -220,52 +220,53 @@ impl AgreedTimers {
         keys: &VotingKeys,
         peers: &Peers,
         deadline: Span,
-        replica: &Observation<'_>,
+        is_in_transfer: bool,
+        core: &Core,
         out: &mut Effects,
     ) -> Option<Verified<Signed<TimerReport>>> {
-        let now = replica.now;
-        let max_pause = replica.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
+        let now = core.now;
+        let max_pause = core.settings.status_interval.times(IDLE_FACTOR * MAX_SILENCE);
 
         // Once all sequence numbers in the window are used, nothing can be ordered, not even the
         // renewal of a lease. But if that always paused the timers, a faulty primary could keep
         // leases alive by filling the window whenever it moves. So a full window pauses the timers
         // only at the end of an epoch, or once it has stayed full for the duration `deadline`.
-        let is_full = replica.executed >= replica.window_end;
-        if !is_full || replica.window_end != self.window_end {
+        let is_full = core.executed() >= core.window_end();
+        if !is_full || core.window_end() != self.window_end {
             self.had_room_at = now;
-            self.window_end = replica.window_end;
+            self.window_end = core.window_end();
         }
-        let is_blocked = replica.epoch_end().is_some_and(|end| replica.executed >= end)
+        let is_blocked = core.epoch_end().is_some_and(|end| core.executed() >= end)
             || now.since(self.had_room_at) >= deadline;
 
         // Clients cannot renew their leases while the cluster orders nothing. We pause the timers
         // during such an outage, because each outage would otherwise cost the clients their locks
         // (TM-4). A primary that is merely slow does not count as an outage, because a faulty one
         // could then keep leases alive by being slow.
-        let is_connected = replica.may_vote
-            && replica.views.is_active()
-            && !replica.is_in_transfer
-            && peers.hears_quorum(replica.epoch.committee(), now, max_pause)
+        let is_connected = core.may_vote()
+            && core.views().is_active()
+            && !is_in_transfer
+            && peers.hears_quorum(core.epoch.committee(), now, max_pause)
             && !is_blocked;
         self.advance(now, is_connected, max_pause);
-        if self.report_due > now || replica.epoch.member(replica.id).is_none() {
+        if self.report_due > now || core.epoch.member(core.id).is_none() {
             return None;
         }
-        let executor = replica.executor;
+        let executor = &core.executor;
         let sent = self.report.take();
         let report = sent.filter(|sent| executor.accepts_report(&sent.body)).or_else(|| {
-            let id = replica.id;
-            let epoch = replica.epoch.number();
+            let id = core.id;
+            let epoch = core.epoch.number();
             let state = executor.state();
             let is_open = |timer, started| state.lacks_report(timer, id, epoch, started);
             let ended = self.take_ended(is_open);
             let identity = keys.identity();
-            let future_time = executor.future_time(id, replica.wall_clock);
+            let future_time = executor.future_time(id, core.wall_clock);
             let body = TimerReport { replica: id, identity, ended: ended.into(), future_time };
             let is_needed = !body.ended.is_empty() || future_time.is_some();
-            is_needed.then(|| keys.sign_report(body, replica.epoch.id()))
+            is_needed.then(|| keys.sign_report(body, core.epoch.id()))
         })?;
-        self.report_due = now.plus(replica.settings.status_interval);
+        self.report_due = now.plus(core.settings.status_interval);
         out.send(To::Everyone, PeerMessage::TimerReport(Signed::clone(&report)));
         self.report = Some(report.clone());
         Some(report)

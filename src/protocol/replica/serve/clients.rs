@@ -1,11 +1,11 @@
 //! Answers to clients that follow from the replicated state alone: results, sessions and receipts.
 
-use super::deferred::DeferredAnswer;
 use crate::Effects;
+use crate::core::Core;
+use crate::deferred::DeferredAnswer;
 use crate::epoch::epoch_proofs_after;
 use crate::epoch::voting_keys::VotingKeys;
 use crate::mempool::Pool;
-use crate::observation::Observation;
 use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, Nonce, RequestNumber, SessionId};
 use quorate_message::transport::MAX_OFFERED;
 use quorate_message::{ClientNames, ReceiptBody, Reject, Reply, ReplyOutcome, Request, ToClient};
@@ -21,17 +21,17 @@ use std::sync::Arc;
 /// writes whose results it had already sent.
 pub(crate) fn send_replies(
     answers: Vec<quorate_execution::OperationReply>,
-    replica: &Observation<'_>,
+    core: &Core,
     out: &mut Effects,
 ) {
-    if replica.awaits_next_epoch {
+    if core.awaits_next_epoch() {
         return;
     }
     for answer in answers {
         let reply = Reply {
             client: answer.to.client,
             number: answer.number,
-            view: replica.view_for_clients(),
+            view: core.view_for_clients(),
             seq: answer.seq,
             operation: answer.operation,
             outcome: answer.outcome,
@@ -70,17 +70,12 @@ pub(crate) fn on_client_marker(
 ///
 /// Unlike a read, this answer need not wait for recent writes, because a stale answer can only make
 /// the process ask again.
-pub(crate) fn on_session_query(
-    from: ClientProcess,
-    nonce: Nonce,
-    replica: &Observation<'_>,
-    out: &mut Effects,
-) {
-    let executed = replica.executed;
-    let floor = replica.executor.state().floor(from.client);
+pub(crate) fn on_session_query(from: ClientProcess, nonce: Nonce, core: &Core, out: &mut Effects) {
+    let executed = core.executed();
+    let floor = core.executor.state().floor(from.client);
     let bound = floor.plus(executed.since(floor) / 2);
-    let epoch = replica.epoch.number();
-    let view = replica.view_for_clients();
+    let epoch = core.epoch.number();
+    let view = core.view_for_clients();
     out.reply(from, ToClient::Session { nonce, epoch, executed, bound, view });
 }
 
@@ -92,12 +87,12 @@ pub(crate) fn report_expiry(
     to: ClientProcess,
     session: SessionId,
     numbers: RangeInclusive<u64>,
-    replica: &Observation<'_>,
+    core: &Core,
     out: &mut Effects,
 ) {
-    let highest = replica.executor.state().acknowledged(to.client, session).0.min(*numbers.end());
+    let highest = core.executor.state().acknowledged(to.client, session).0.min(*numbers.end());
     if numbers.contains(&highest) {
-        let epoch = replica.epoch.number();
+        let epoch = core.epoch.number();
         let highest = RequestNumber(highest);
         out.reply(to, ToClient::Refused(epoch, highest, Refusal::Expired));
     }
@@ -105,21 +100,16 @@ pub(crate) fn report_expiry(
 
 /// Sends the stored results again for those operations of a repeated request that were already
 /// executed.
-pub(crate) fn resend_results(
-    to: ClientProcess,
-    body: &Request,
-    replica: &Observation<'_>,
-    out: &mut Effects,
-) {
+pub(crate) fn resend_results(to: ClientProcess, body: &Request, core: &Core, out: &mut Effects) {
     let client = body.client;
     let session = body.session;
-    let view = replica.view_for_clients();
-    let state = replica.executor.state();
+    let view = core.view_for_clients();
+    let state = core.executor.state();
     let numbers = body.numbers().map(RequestNumber);
     let is_executed = |number| state.status(client, session, number) == NumberStatus::Executed;
 
     // A replica that lost its disk sends no results; see `send_replies`.
-    if replica.awaits_next_epoch || !numbers.clone().any(is_executed) {
+    if core.awaits_next_epoch() || !numbers.clone().any(is_executed) {
         return;
     }
     let results = state.replies(client, session);
@@ -143,15 +133,15 @@ pub(crate) fn on_confirm(
     from: ClientProcess,
     nonce: Nonce,
     keys: &VotingKeys,
-    replica: &Observation<'_>,
+    core: &Core,
     out: &mut Effects,
 ) -> Result<(), Reject> {
-    if !replica.may_vote || replica.may_have_ended_epoch() {
+    if !core.may_vote() || core.may_have_ended_epoch() {
         return Err(Reject::NotReady);
     }
-    let by = replica.id;
-    let epoch = replica.epoch.number();
-    let signer = keys.receipt_signer(replica.epoch.id());
+    let by = core.id;
+    let epoch = core.epoch.number();
+    let signer = keys.receipt_signer(core.epoch.id());
     out.defer_answer(DeferredAnswer::to_client(from, move || {
         vec![ToClient::Confirmed(
             epoch,
@@ -186,21 +176,21 @@ pub(crate) fn on_receipt(
     session: SessionId,
     number: RequestNumber,
     keys: &VotingKeys,
-    replica: &Observation<'_>,
+    core: &Core,
     out: &mut Effects,
 ) -> Result<(), Reject> {
-    report_expiry(from, session, number.0..=number.0, replica, out);
-    let state = replica.executor.state();
+    report_expiry(from, session, number.0..=number.0, core, out);
+    let state = core.executor.state();
     let is_stored = state.status(from.client, session, number) == NumberStatus::Executed;
-    let is_ready = is_stored && replica.may_vote && !replica.states.is_diverged();
+    let is_ready = is_stored && core.may_vote() && !core.states.is_diverged();
     let Some(record) = state.client(from.client).filter(|_| is_ready) else {
         out.reply(from, ToClient::NotReady(number));
         return Err(Reject::NotReady);
     };
     let results = state.replies(from.client, session);
-    let by = replica.id;
-    let epoch = replica.epoch.number();
-    let signer = keys.receipt_signer(replica.epoch.id());
+    let by = core.id;
+    let epoch = core.epoch.number();
+    let signer = keys.receipt_signer(core.epoch.id());
     out.defer_answer(DeferredAnswer::to_client(from, move || {
         let Some(stored) = results.get(number) else { return Vec::new() };
         let receipt = ReceiptBody {

@@ -1,9 +1,9 @@
 //! Serves states and executed batches to clients, for snapshots and ledgers (LG-1 to LG-3).
 
-use super::deferred::DeferredAnswer;
 use crate::Effects;
+use crate::core::Core;
+use crate::deferred::DeferredAnswer;
 use crate::epoch::epoch_proofs_after;
-use crate::observation::Observation;
 use crate::sync::lent_states::LentStates;
 use quorate_core::types::ClientId;
 use quorate_core::types::{ClientProcess, Epoch, Nonce, Seq};
@@ -71,19 +71,19 @@ pub(crate) fn on_ledger_query(
     query: LedgerQuery,
     proofs: &[Arc<EpochProof>],
     lent_states: &mut LentStates,
-    replica: &Observation<'_>,
+    core: &Core,
     out: &mut Effects,
 ) {
     let response = match query {
-        _ if !may_read_all(from.client, replica) => LedgerResponse::Forbidden,
+        _ if !may_read_all(from.client, core) => LedgerResponse::Forbidden,
         // Our state differs from the one that a quorum has certified, so the access rights that it
         // records for the client may be wrong, too. We therefore send no data (LG-1).
-        _ if replica.states.is_diverged() => LedgerResponse::Records(Vec::new().into()),
+        _ if core.states.is_diverged() => LedgerResponse::Records(Vec::new().into()),
         LedgerQuery::State(epoch) => {
-            LedgerResponse::Records(state_record(epoch, proofs, replica).into())
+            LedgerResponse::Records(state_record(epoch, proofs, core).into())
         }
         LedgerQuery::Part(seq, path) => {
-            return send_ledger_part(from, nonce, seq, path, lent_states, replica, out);
+            return send_ledger_part(from, nonce, seq, path, lent_states, core, out);
         }
         LedgerQuery::Batches { epoch, after, certified } => {
             let end = end_of(epoch, proofs);
@@ -91,12 +91,12 @@ pub(crate) fn on_ledger_query(
             // We have checked the client's permission to read against our current state. A batch
             // that we have not executed yet might revoke that permission, so we send only batches
             // that we have executed (LG-1).
-            let last = end.map_or(replica.executed, |end| end.min(replica.executed));
+            let last = end.map_or(core.executed(), |end| end.min(core.executed()));
             let bytes = LEDGER_BATCHES_BYTES;
             let range = ArchiveRange { after, last, certified, epoch_end: end, bytes };
             let records = if end.is_some_and(|end| end <= after) {
                 epoch_records(epoch, proofs)
-            } else if after < last && replica.executable(after.next()).is_none() {
+            } else if after < last && core.executable(after.next()).is_none() {
                 // The client can verify only certificates of its own epoch, but our log also has
                 // those of earlier epochs, so we skip them.
                 let certified = certified.max(start_of(epoch, proofs));
@@ -104,11 +104,11 @@ pub(crate) fn on_ledger_query(
                 // The log is read later, and by then might also have certificates of the next
                 // epoch, which the client cannot verify. If we already know where the current epoch
                 // ends, we tell the reader of the log, so that it leaves those certificates out.
-                let epoch_end = end.or(replica.epoch_end());
+                let epoch_end = end.or(core.epoch_end());
                 let range = ArchiveRange { certified, epoch_end, ..range };
                 return out.read_archive(ArchiveRead { to: from, nonce, range });
             } else {
-                recent_records(range, replica)
+                recent_records(range, core)
             };
             LedgerResponse::Records(records.into())
         }
@@ -116,9 +116,9 @@ pub(crate) fn on_ledger_query(
     out.defer_answer(respond(from, nonce, || response));
 }
 
-fn may_read_all(client: ClientId, replica: &Observation<'_>) -> bool {
+fn may_read_all(client: ClientId, core: &Core) -> bool {
     let all = Touched::read(KeyRange::all());
-    replica.executor.state().client(client).is_some_and(|client| client.rights.allow(&all))
+    core.executor.state().client(client).is_some_and(|client| client.rights.allow(&all))
 }
 
 /// The last sequence number of an epoch, or none if we have no proof that it has ended.
@@ -136,17 +136,11 @@ fn epoch_records(known: Epoch, proofs: &[Arc<EpochProof>]) -> Vec<LedgerRecord> 
     epoch_proofs_after(proofs, known).into_iter().map(LedgerRecord::Epoch).collect()
 }
 
-fn state_record(
-    known: Epoch,
-    proofs: &[Arc<EpochProof>],
-    replica: &Observation<'_>,
-) -> Vec<LedgerRecord> {
-    if known != replica.epoch.number() {
+fn state_record(known: Epoch, proofs: &[Arc<EpochProof>], core: &Core) -> Vec<LedgerRecord> {
+    if known != core.epoch.number() {
         return epoch_records(known, proofs);
     }
-    vec![LedgerRecord::State(
-        replica.agreement.stable_certificate().map(|stable| &**stable).cloned(),
-    )]
+    vec![LedgerRecord::State(core.agreement.stable_certificate().map(|stable| &**stable).cloned())]
 }
 
 fn send_ledger_part(
@@ -155,11 +149,11 @@ fn send_ledger_part(
     seq: Seq,
     path: Path,
     lent_states: &mut LentStates,
-    replica: &Observation<'_>,
+    core: &Core,
     out: &mut Effects,
 ) {
-    let tree = lent_states.state_for_client(to.client, seq, replica, out);
-    let is_ahead = seq > replica.executed;
+    let tree = lent_states.state_for_client(to.client, seq, core, out);
+    let is_ahead = seq > core.executed();
     out.defer_answer(respond(to, nonce, move || {
         match tree.and_then(|tree| tree.part(&path, LEDGER_PART_BYTES)) {
             Some(part) => LedgerResponse::Records(vec![LedgerRecord::Part(path, part)].into()),
@@ -171,19 +165,19 @@ fn send_ledger_part(
 
 /// Returns the certificate of the stable checkpoint and the batches above that checkpoint, as far
 /// as they are in the range.
-fn recent_records(range: ArchiveRange, replica: &Observation<'_>) -> Vec<LedgerRecord> {
+fn recent_records(range: ArchiveRange, core: &Core) -> Vec<LedgerRecord> {
     let is_wanted = |stable: &&CheckpointCertificate| {
         range.certified < stable.seq() && stable.seq() <= range.after
     };
-    let stable = replica.agreement.stable_certificate().map(|stable| &**stable).filter(is_wanted);
+    let stable = core.agreement.stable_certificate().map(|stable| &**stable).filter(is_wanted);
     let mut records = Vec::from_iter(stable.cloned().map(LedgerRecord::Checkpoint));
     let mut bytes = 0;
     for seq in (range.after.0..range.last.0).map(|before| Seq(before).next()) {
         if bytes >= range.bytes {
             break;
         }
-        let Some(decided) = replica.executable(seq) else { break };
-        let batch = replica.batches.get(decided.digest()).cloned();
+        let Some(decided) = core.executable(seq) else { break };
+        let batch = core.batches.get(decided.digest()).cloned();
         let certificate = CommitCertificate::clone(decided);
         bytes += wire::size(&certificate) + batch.as_ref().map_or(0, |batch| batch.size());
         records.push(LedgerRecord::Decided(certificate, batch));

@@ -45,8 +45,8 @@
 //! | A tentative result follows only from decided batches and own commits of one view (TE-1). | [`tentative`] |
 //! | A replica reports that a timer has expired only after it has measured the whole duration (TM-2). | [`agreed_timers`] |
 //!
-//! `Reads`, `Tentative` and `AgreedTimers` each own their state. They read the rest of the replica
-//! through an observation, and cannot change it.
+//! `Reads`, `Tentative` and `AgreedTimers` each own their state. They read the replica's core, and
+//! cannot change it.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -57,15 +57,13 @@
 //! | `watches` | the streams and reads that wait for a change, by their keys |
 //! | `agreed_timers` | measuring and reporting the timers of the service (TM) |
 //! | `ledger` | states and executed batches for snapshots and ledgers (LG) |
-//! | `deferred` | responses that another thread prepares |
 //!
 //! [`on_query`]: reads::Reads::on_query
 //! [`send_pages`]: reads::Reads::send_pages
-//! [`may_answer_reads`]: crate::observation::Observation::may_answer_reads
+//! [`may_answer_reads`]: crate::core::Core::may_answer_reads
 
 pub(crate) mod agreed_timers;
 pub(crate) mod clients;
-pub(crate) mod deferred;
 pub(crate) mod ledger;
 pub(crate) mod reads;
 mod streams;

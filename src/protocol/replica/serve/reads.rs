@@ -16,10 +16,10 @@
 //! A read may also name a revision that this replica has not reached yet, because the client has
 //! learned it from faster ones. Such a read is **parked** until the revision exists.
 
-use super::deferred::DeferredAnswer;
 use super::streams::Streams;
 use super::watches::Watches;
-use crate::observation::Observation;
+use crate::core::Core;
+use crate::deferred::DeferredAnswer;
 use crate::{Effects, Notice};
 use quorate_core::crypto::PublicKey;
 use quorate_core::types::{
@@ -127,9 +127,10 @@ impl Reads {
     }
 
     /// Returns when waiting queries or watches must be examined next.
-    pub(crate) fn deadline(&self, replica: &Observation<'_>) -> Option<Instant> {
-        let Observation { executed, now, .. } = *replica;
-        if !replica.may_answer_reads() {
+    pub(crate) fn deadline(&self, may_answer: bool, core: &Core) -> Option<Instant> {
+        let executed = core.executed();
+        let now = core.now;
+        if !may_answer {
             // Waiting queries are refused immediately, and streams pause.
             let has_queries = !self.pending.is_empty() || self.parked.has_woken();
             return has_queries.then_some(now);
@@ -283,24 +284,25 @@ impl Reads {
         &mut self,
         from: ClientProcess,
         query: Query,
-        replica: &Observation<'_>,
+        may_answer: bool,
+        core: &Core,
         out: &mut Effects,
     ) -> Result<(), Reject> {
         // The sequence number that the read waits for is fixed on its arrival. Writes that we
         // commit later are concurrent with the read, so it need not see them, and waiting for them
         // could starve it.
         let barrier = self.barrier();
-        let executed = replica.executed;
-        if !replica.may_answer_reads() {
+        let executed = core.executed();
+        if !may_answer {
             reject_query(from, &query, out);
             return Err(Reject::NotReady);
         }
-        let since = replica.now;
+        let since = core.now;
         if barrier <= executed {
-            self.answer_query(from, query, since, replica, out);
+            self.answer_query(from, query, since, core, out);
             return Ok(());
         }
-        let max_bytes = replica.epoch.parameters.bundle_bytes;
+        let max_bytes = core.epoch.parameters.bundle_bytes;
         let pending = PendingQuery { from, query, barrier, since };
         self.push(pending, max_bytes).map_err(|pending| {
             reject_query(from, &pending.query, out);
@@ -311,38 +313,43 @@ impl Reads {
     /// Answers the queries whose awaited batches have been executed, and the watches whose keys
     /// have changed. The work is limited, so that one step of the event loop does not take too
     /// long.
-    pub(crate) fn answer_pending_reads(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        let now = replica.now;
-        let may_answer = replica.may_answer_reads();
+    pub(crate) fn answer_pending_reads(
+        &mut self,
+        may_answer: bool,
+        core: &Core,
+        out: &mut Effects,
+    ) {
+        let now = core.now;
         self.parked.wake_oldest(|since| !may_answer || now.since(since) >= QUERY_TIMEOUT);
-        self.answer_released(Reads::pop_parked, replica, out);
+        self.answer_released(Reads::pop_parked, may_answer, core, out);
 
         // If we cannot answer, we release all queries, to refuse them. Their clients then need not
         // wait for a timeout.
-        let executed = if may_answer { replica.executed } else { Seq(u64::MAX) };
-        self.answer_released(|reads| reads.pop(executed), replica, out);
+        let executed = if may_answer { core.executed() } else { Seq(u64::MAX) };
+        self.answer_released(|reads| reads.pop(executed), may_answer, core, out);
         if may_answer {
-            self.send_pages(replica, out);
+            self.send_pages(core, out);
         }
     }
 
     fn answer_released(
         &mut self,
         next: impl Fn(&mut Reads) -> Option<PendingQuery>,
-        replica: &Observation<'_>,
+        may_answer: bool,
+        core: &Core,
         out: &mut Effects,
     ) {
         let mut spent = Work(0);
         while spent < WORK_PER_STEP
             && let Some(PendingQuery { from, query, since, barrier }) = next(self)
         {
-            if replica.now.since(since) >= QUERY_TIMEOUT {
+            if core.now.since(since) >= QUERY_TIMEOUT {
                 continue;
             }
-            if replica.may_answer_reads() {
-                assert!(barrier <= replica.executed, "a read waits for its barrier");
+            if may_answer {
+                assert!(barrier <= core.executed(), "a read waits for its barrier");
                 spent =
-                    spent.plus(self.answer_query(from, query, since, replica, out).max(PLAIN_READ));
+                    spent.plus(self.answer_query(from, query, since, core, out).max(PLAIN_READ));
             } else {
                 reject_query(from, &query, out);
                 spent = spent.plus(PLAIN_READ);
@@ -358,20 +365,20 @@ impl Reads {
         from: ClientProcess,
         query: Query,
         since: Instant,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) -> Work {
-        let epoch = replica.epoch.number();
+        let epoch = core.epoch.number();
         match query {
             Query::Read(number, operation) => {
-                let work = self.answer_read(from, number, operation, since, replica, out);
+                let work = self.answer_read(from, number, operation, since, core, out);
                 if work > PLAIN_READ {
                     out.notice(Notice::Worked(from.client, work.minus(PLAIN_READ).time()));
                 }
                 return work;
             }
             Query::Refusal(key, first) => {
-                if !replica.executor.has_key(from.client, &key) {
+                if !core.executor.has_key(from.client, &key) {
                     out.reply(from, ToClient::Refused(epoch, first, Refusal::Unlisted));
                 }
             }
@@ -387,11 +394,11 @@ impl Reads {
         number: RequestNumber,
         operation: Blob,
         since: Instant,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) -> Work {
-        let epoch = replica.epoch.number();
-        let reader = replica.executor.state().reader();
+        let epoch = core.epoch.number();
+        let reader = core.executor.state().reader();
         let (awaited, work) = reader.awaits(from.client, &operation);
         if let Some(ranges) = awaited {
             let query = Query::Read(number, operation);
@@ -401,7 +408,7 @@ impl Reads {
             // until we have caught up.
             let barrier = Seq::GENESIS;
             let pending = PendingQuery { from, query, barrier, since };
-            let max_bytes = replica.epoch.parameters.bundle_bytes;
+            let max_bytes = core.epoch.parameters.bundle_bytes;
             if self.parked.len() < MAX_PARKED && self.has_room(&pending, max_bytes) {
                 self.note_held(&pending);
                 self.parked.add(pending, since, ranges);

@@ -15,11 +15,11 @@
 //! Instead, the event loop gives the pages of each client a small share of its time, and the worker
 //! has a budget for the rest.
 
-use super::deferred::DeferredAnswer;
 use super::reads::{PLAIN_READ, Reads, WORK_PER_STEP};
 use super::watches::{WatchId, Watches};
 use crate::Effects;
-use crate::observation::Observation;
+use crate::core::Core;
+use crate::deferred::DeferredAnswer;
 use quorate_core::types::{ClientId, ClientProcess, Instant, RateLimit, RequestNumber, Span};
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::stream::{Grant, MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent};
@@ -301,17 +301,17 @@ impl Reads {
         &mut self,
         from: ClientProcess,
         grant: Grant,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) -> Result<(), Reject> {
         let stream = grant.stream;
         let spent = grant.spent;
         let position = grant.from;
-        let result = self.streams.grant(from, grant, replica.now);
+        let result = self.streams.grant(from, grant, core.now);
         if result == Err(Reject::NotReady) {
             // We have no room for another stream, so we refuse it. If enough replicas refuse, the
             // client fetches the events with requests that go through consensus instead (RD-8).
-            let epoch = replica.epoch.number();
+            let epoch = core.epoch.number();
             let events = List::default();
             let through = position.through;
             let page =
@@ -327,8 +327,8 @@ impl Reads {
 
     /// Sends pages of events for the watch streams that were woken, up to a limit of work for one
     /// step of the event loop. The replica must be able to answer reads.
-    pub(super) fn send_pages(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        let now = replica.now;
+    pub(super) fn send_pages(&mut self, core: &Core, out: &mut Effects) {
+        let now = core.now;
         let mut spent = Work(0);
         self.streams.index.wake_oldest(|granted| now.since(granted) >= STREAM_LIFETIME);
         self.streams.wake_delayed(now);
@@ -339,7 +339,7 @@ impl Reads {
                 self.streams.put_back(key, stream, granted, AWAITS_GRANT);
                 continue;
             }
-            let (awaited, work) = self.send_page(to, &mut stream, replica, out);
+            let (awaited, work) = self.send_page(to, &mut stream, core, out);
             self.streams.charge_inline_work(to.client, work, now);
             spent = spent.plus(work.max(PLAIN_READ));
             self.streams.put_back(key, stream, granted, awaited);
@@ -352,17 +352,16 @@ impl Reads {
         &mut self,
         to: ClientProcess,
         stream: &mut Stream,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) -> (Awaited, Work) {
         let owes_page = std::mem::take(&mut stream.owes_page);
         let Stream { id, position: from, spent, is_carrier, .. } = *stream;
-        let epoch = replica.epoch.number();
+        let epoch = core.epoch.number();
         let events = List::default();
         let through = from.through;
         let empty = Page { stream: id, epoch, spent, from, events, through, is_refused: false };
-        let max_bytes =
-            stream.limit.saturating_sub(spent).min(replica.epoch.parameters.result_bytes);
+        let max_bytes = stream.limit.saturating_sub(spent).min(core.epoch.parameters.result_bytes);
         if max_bytes == 0 {
             // The client's flow control allows us to send no more events. We still answer each of
             // its grants (flow-control messages) with an empty page, whose position shows the
@@ -376,9 +375,9 @@ impl Reads {
             }
             return (AWAITS_GRANT, Work(0));
         }
-        let reader = replica.executor.state().reader();
+        let reader = core.executor.state().reader();
         let read = move |topic: &Topic, cap| reader.changes(cap, to.client, topic, from, max_bytes);
-        let may_work_inline = self.streams.may_work_inline(to.client, replica.now);
+        let may_work_inline = self.streams.may_work_inline(to.client, core.now);
         let inline = if may_work_inline { read(&stream.topic, MAX_INLINE_WORK) } else { None };
         let Some((changes, work)) = inline else {
             // We leave this page to the worker thread, and will not learn at which event it ends,
@@ -392,7 +391,7 @@ impl Reads {
             // Computing a page may require scanning all the changes that one operation has made. So
             // we allow it as much work as the largest operation, or the stream might never get past
             // such an operation.
-            let cap = Work::of_time(replica.epoch.parameters.operation_work);
+            let cap = Work::of_time(core.epoch.parameters.operation_work);
             out.defer_answer(DeferredAnswer::page(to, move || {
                 let (changes, work) = read(&topic, cap).unwrap_or((None, cap));
                 (work, fill_page(empty, changes.as_ref(), is_carrier))

@@ -21,7 +21,7 @@
 //! Otherwise a heavy batch would block the event loop twice, once for the shadow and once for the
 //! real state, and delay votes and timers each time.
 
-use crate::observation::Observation;
+use crate::core::Core;
 use crate::{Chore, Effects, Input};
 use quorate_core::types::{Digest, Epoch, Instant, RateLimit, Seq, Span, View};
 use quorate_execution::{Executor, OperationReply};
@@ -161,43 +161,36 @@ impl Tentative {
 
 impl Tentative {
     /// Notes a batch that the real state has executed.
-    pub(crate) fn on_executed(
-        &mut self,
-        seq: Seq,
-        work: Work,
-        agreement_time: Span,
-        replica: &Observation<'_>,
-    ) {
-        self.is_distant = agreement_time >= replica.settings.tentative_threshold;
-        self.count_batch(seq, work, replica.now);
+    pub(crate) fn on_executed(&mut self, seq: Seq, work: Work, agreement_time: Span, core: &Core) {
+        self.is_distant = agreement_time >= core.settings.tentative_threshold;
+        self.count_batch(seq, work, core.now);
     }
 
     /// Lets the shadow (the speculative copy of the state) execute its next batch, if this replica
     /// has signed a commit for that batch (TE-1).
-    pub(crate) fn advance_shadow(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+    pub(crate) fn advance_shadow(&mut self, core: &Core, out: &mut Effects) {
         // A client treats its write as complete once it has enough tentative replies, so its later
         // reads must see the write. We therefore send such replies only while we may answer reads:
         // we must trust our state, and know which batches a read has to wait for (RD-3).
-        if !self.pays(replica.now) || !replica.may_answer_reads() {
+        if !self.pays(core.now) {
             return self.drop_shadow(out);
         }
-        let epoch = replica.epoch.number();
-        let view = replica.views.current();
+        let epoch = core.epoch.number();
+        let view = core.views().current();
         let next = match &self.place {
             Place::InChore | Place::InAbandonedChore => return,
-            Place::Here(shadow) if shadow.continues(replica.executor, epoch, view) => {
+            Place::Here(shadow) if shadow.continues(&core.executor, epoch, view) => {
                 shadow.executor.executed().next()
             }
             Place::Here(_) | Place::Nowhere => {
                 self.drop_shadow(out);
-                replica.executed.next()
+                core.executed().next()
             }
         };
-        let own_commit =
-            replica.views.slot(next).and_then(|slot| slot.commits().vote_of(replica.id));
+        let own_commit = core.views().slot(next).and_then(|slot| slot.commits().vote_of(core.id));
         let Some(commit) = own_commit.map(|commit| commit.body) else { return };
         assert_eq!(commit.view, view, "the slots are those of the current view");
-        let batch = replica.batches.get(commit.digest).cloned();
+        let batch = core.batches.get(commit.digest).cloned();
 
         let shadow = match mem::replace(&mut self.place, Place::InChore) {
             Place::Here(shadow) => *shadow,
@@ -205,8 +198,8 @@ impl Tentative {
                 // We count the cost of copying the state towards the load at which tentative
                 // replies are turned off. Otherwise a faulty primary could keep us busy copying, by
                 // invalidating one speculative copy after another.
-                self.count(replica.executor.state().work_of_copy(), replica.now);
-                Shadow::of(replica.executor, epoch, view)
+                self.count(core.executor.state().work_of_copy(), core.now);
+                Shadow::of(&core.executor, epoch, view)
             }
         };
         out.chore(Chore::with_result(move || {
@@ -216,18 +209,13 @@ impl Tentative {
 
     /// Sends clients the tentative results of a batch that was executed on the shadow, the
     /// speculative copy of the state (TE-2).
-    pub(crate) fn on_shadowed(
-        &mut self,
-        outcome: ShadowOutcome,
-        replica: &Observation<'_>,
-        out: &mut Effects,
-    ) {
+    pub(crate) fn on_shadowed(&mut self, outcome: ShadowOutcome, core: &Core, out: &mut Effects) {
         let ShadowOutcome { shadow, work, answers } = outcome;
         let seq = shadow.executor.executed();
-        self.count_batch(seq, work, replica.now);
+        self.count_batch(seq, work, core.now);
 
         let is_wanted = matches!(self.place, Place::InChore);
-        if is_wanted && seq > replica.executed && self.pays(replica.now) {
+        if is_wanted && seq > core.executed() && self.pays(core.now) {
             for answer in answers {
                 // The reply names the view in which we signed our commits for the speculatively
                 // executed batches, even if we have left that view since. The client counts the

@@ -6,7 +6,7 @@
 //! primaries would miss their deadlines. So large evidence goes to one peer at a time, with long
 //! pauses.
 
-use crate::observation::Observation;
+use crate::core::Core;
 use crate::{Effects, To};
 use quorate_core::types::{Instant, ReplicaId};
 use quorate_core::wire;
@@ -21,32 +21,27 @@ pub(crate) struct UnsentEvidence {
 }
 
 impl UnsentEvidence {
-    pub(crate) fn spread(
-        &mut self,
-        evidence: Evidence,
-        replica: &Observation<'_>,
-        out: &mut Effects,
-    ) {
-        if replica.is_small(&evidence) {
+    pub(crate) fn spread(&mut self, evidence: Evidence, core: &Core, out: &mut Effects) {
+        if core.is_small(&evidence) {
             return out.send(To::Everyone, PeerMessage::Evidence(evidence));
         }
         // Several replicas may have found the same evidence. Each begins with the peer after its
         // own id, so that they do not all send to the same peer first.
-        let mut peers = Vec::from_iter(replica.others().filter(|peer| *peer != evidence.accused()));
-        peers.sort_by_key(|peer| *peer < replica.id);
+        let mut peers = Vec::from_iter(core.others().filter(|peer| *peer != evidence.accused()));
+        peers.sort_by_key(|peer| *peer < core.id);
         let evidence = Arc::new(evidence);
         self.copies.extend(peers.into_iter().map(|peer| (peer, Arc::clone(&evidence))));
     }
 
     /// Sends queued evidence of a replica's misbehaviour to the next peer, if the pause after the
     /// previous copy has passed and no view change is in progress.
-    pub(super) fn tick(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        if replica.views.is_active()
-            && self.next_due <= replica.now
+    pub(super) fn tick(&mut self, core: &Core, out: &mut Effects) {
+        if core.views().is_active()
+            && self.next_due <= core.now
             && let Some((peer, evidence)) = self.copies.pop_front()
         {
-            let pause = replica.long_broadcast(wire::size(&*evidence)).unwrap_or_default();
-            self.next_due = replica.now.plus(pause);
+            let pause = core.long_broadcast(wire::size(&*evidence)).unwrap_or_default();
+            self.next_due = core.now.plus(pause);
             out.send(To::Peer(peer), PeerMessage::Evidence(Evidence::clone(&evidence)));
         }
     }

@@ -13,7 +13,7 @@
 
 use super::Synchroniser;
 use super::sources::{Attempts, Download};
-use crate::observation::Observation;
+use crate::core::Core;
 use crate::{Effects, To};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq, Span};
 use quorate_message::transport::SMALL_BYTES;
@@ -124,8 +124,8 @@ impl Fetches {
 
 impl Synchroniser {
     /// Fetches the missing items that are not on their way, in the order of their sequence numbers.
-    pub(crate) fn tick_fetches(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        self.sources.note_examined(replica.now);
+    pub(crate) fn tick_fetches(&mut self, core: &Core, out: &mut Effects) {
+        self.sources.note_examined(core.now);
         self.fetches.due = None;
         let mut items: Vec<_> = self
             .fetches
@@ -135,7 +135,7 @@ impl Synchroniser {
             .collect();
         items.sort_unstable();
         for (_, item) in items {
-            self.try_fetch(item, replica, out);
+            self.try_fetch(item, core, out);
         }
     }
 
@@ -146,10 +146,10 @@ impl Synchroniser {
         from: ReplicaId,
         download: &Download,
         bytes: usize,
-        replica: &Observation<'_>,
+        core: &Core,
     ) -> bool {
-        self.fetches.examine_at(replica.now);
-        self.sources.on_response(from, download, bytes, replica.now)
+        self.fetches.examine_at(core.now);
+        self.sources.on_response(from, download, bytes, core.now)
     }
 
     /// Notes a proposal that came directly from the primary, and not in answer to a fetch.
@@ -168,7 +168,7 @@ impl Synchroniser {
         &mut self,
         digest: Digest,
         whereabouts: Whereabouts,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) {
         let item = Missing::Batch(digest);
@@ -179,13 +179,13 @@ impl Synchroniser {
             search.whereabouts.seq = search.whereabouts.seq.max(whereabouts.seq);
             return;
         }
-        let max = MAX_BATCHES_PER_NUMBER.saturating_mul(replica.epoch.parameters.window);
-        if replica.batches.has(digest) || self.fetches.batches() >= max {
+        let max = MAX_BATCHES_PER_NUMBER.saturating_mul(core.epoch.parameters.window);
+        if core.batches.has(digest) || self.fetches.batches() >= max {
             return;
         }
-        self.fetches.add(item, whereabouts, replica.now);
-        self.peers.hasten_status(replica.now, replica.settings.status_interval);
-        self.try_fetch(item, replica, out);
+        self.fetches.add(item, whereabouts, core.now);
+        self.peers.hasten_status(core.now, core.settings.status_interval);
+        self.try_fetch(item, core, out);
     }
 
     /// Cancels the fetches for sequence numbers that a newly installed state already covers.
@@ -193,66 +193,61 @@ impl Synchroniser {
     /// The peers have deleted those batches, and will never answer. The unanswered fetches would
     /// use up our limit on concurrent fetches, and could keep us, as a new primary, from fetching
     /// the batches for our new-view (VC-10).
-    pub(crate) fn on_state_installed(&mut self, replica: &Observation<'_>) {
-        self.fetches.missing.retain(|_, search| search.whereabouts.seq > replica.executed);
+    pub(crate) fn on_state_installed(&mut self, core: &Core) {
+        self.fetches.missing.retain(|_, search| search.whereabouts.seq > core.executed());
         let is_passed = |download: &Download| match download {
             Download::Batch(digest) => !self.fetches.contains(Missing::Batch(*digest)),
-            Download::Proposal(seq) => *seq <= replica.executed,
+            Download::Proposal(seq) => *seq <= core.executed(),
             Download::Decided(_) | Download::Part(..) => false,
         };
-        for peer in replica.others() {
-            self.sources.on_declined(peer, is_passed, replica.now);
+        for peer in core.others() {
+            self.sources.on_declined(peer, is_passed, core.now);
         }
-        self.fetches.examine_at(replica.now);
+        self.fetches.examine_at(core.now);
     }
 
     /// Schedules the fetch of a proposal after a vote, if this replica lacks it.
-    pub(crate) fn note_missing_proposal(
-        &mut self,
-        seq: Seq,
-        replica: &Observation<'_>,
-        out: &mut Effects,
-    ) {
+    pub(crate) fn note_missing_proposal(&mut self, seq: Seq, core: &Core, out: &mut Effects) {
         let item = Missing::Proposal(seq);
-        if replica.views.is_primary() || replica.voters_for_missing_proposal(seq).is_empty() {
+        if core.views().is_primary() || core.voters_for_missing_proposal(seq).is_empty() {
             return;
         }
         if !self.fetches.contains(item) {
-            let primary = Some(replica.views.primary());
+            let primary = Some(core.views().primary());
             let whereabouts = Whereabouts { primary, ..Whereabouts::unknown(seq) };
-            self.fetches.add(item, whereabouts, replica.now);
+            self.fetches.add(item, whereabouts, core.now);
         }
-        self.try_fetch(item, replica, out);
+        self.try_fetch(item, core, out);
     }
 
-    fn try_fetch(&mut self, item: Missing, replica: &Observation<'_>, out: &mut Effects) {
+    fn try_fetch(&mut self, item: Missing, core: &Core, out: &mut Effects) {
         let Some(search) = self.fetches.missing.get(&item) else { return };
         let seq = search.whereabouts.seq;
-        let now = replica.now;
+        let now = core.now;
         if let Some(until) =
-            self.expects_copy_until(item, search, replica).filter(|until| *until > now)
+            self.expects_copy_until(item, search, core).filter(|until| *until > now)
         {
             return self.fetches.examine_at(until);
         }
         let (download, fetch, candidates) = match item {
             Missing::Batch(digest) => {
-                (Download::Batch(digest), Fetch::Batch(digest), self.batch_sources(search, replica))
+                (Download::Batch(digest), Fetch::Batch(digest), self.batch_sources(search, core))
             }
-            Missing::Proposal(_) if !self.needs_proposal(search, replica) => {
+            Missing::Proposal(_) if !self.needs_proposal(search, core) => {
                 return self.fetches.remove(item);
             }
             Missing::Proposal(_) => {
-                let fetch = Fetch::Proposal(replica.views.current(), seq);
-                (Download::Proposal(seq), fetch, self.proposal_sources(search, replica))
+                let fetch = Fetch::Proposal(core.views().current(), seq);
+                (Download::Proposal(seq), fetch, self.proposal_sources(search, core))
             }
         };
-        let mut timeout = replica.settings.fetch_timeout;
-        if replica.views.is_primary() && !replica.views.is_active() {
+        let mut timeout = core.settings.fetch_timeout;
+        if core.views().is_primary() && !core.views().is_active() {
             // A new primary has half of the configured timeout to fetch a batch (VC-10). We
             // shorten the fetch timeout so that it can try `f + 1` voters in that time, one of
             // which is correct.
-            let voters = replica.epoch.committee().weak_quorum() as u64;
-            timeout = timeout.min(Span(replica.settings.view_change_timeout.halved().0 / voters));
+            let voters = core.epoch.committee().weak_quorum() as u64;
+            timeout = timeout.min(Span(core.settings.view_change_timeout.halved().0 / voters));
             self.fetches.examine_at(now.plus(timeout));
         }
         if let Some(peer) = self.sources.ask_after(timeout, &download, candidates, now) {
@@ -263,41 +258,34 @@ impl Synchroniser {
 
     /// Returns the time until which we hold off fetching an item, because the primary's own message
     /// with it may still be on its way.
-    fn expects_copy_until(
-        &self,
-        item: Missing,
-        search: &Search,
-        replica: &Observation<'_>,
-    ) -> Option<Instant> {
+    fn expects_copy_until(&self, item: Missing, search: &Search, core: &Core) -> Option<Instant> {
         let Whereabouts { seq, primary, .. } = search.whereabouts;
 
         // We limit this wait, because a faulty primary could send its data very slowly to make us
         // lag. The others would then skip our turn as the primary (VC-21). So we stop waiting when
         // the primary's view ends, or after the configured view-change timeout. A timeout that has
         // grown could exceed the lag at which a replica is skipped.
-        let primary = primary.filter(|primary| *primary == replica.views.primary());
-        let limit = search.since.plus(replica.settings.view_change_timeout);
+        let primary = primary.filter(|primary| *primary == core.views().primary());
+        let limit = search.since.plus(core.settings.view_change_timeout);
         let expected = self.sources.expects_proposal_until(primary?, seq).map(|at| at.min(limit));
-        let grace = Span(replica.settings.fetch_timeout.0 / GRACE_DIVISOR);
+        let grace = Span(core.settings.fetch_timeout.0 / GRACE_DIVISOR);
         expected.max(matches!(item, Missing::Proposal(_)).then(|| search.since.plus(grace)))
     }
 
     /// Returns the peers that may be asked for a batch now, each with a rank; the lowest rank is
     /// asked first. We prefer peers that we have asked less often, then voters, and then peers that
     /// we have heard from recently.
-    fn batch_sources(&self, search: &Search, replica: &Observation<'_>) -> Vec<(ReplicaId, usize)> {
+    fn batch_sources(&self, search: &Search, core: &Core) -> Vec<(ReplicaId, usize)> {
         let Whereabouts { seq, voters, .. } = &search.whereabouts;
         let is_coming =
-            self.sources.awaits(replica.now, |download| *download == Download::Proposal(*seq));
-        let is_silent =
-            |peer| !self.peers.is_heard(peer, replica.now, replica.settings.fetch_timeout);
+            self.sources.awaits(core.now, |download| *download == Download::Proposal(*seq));
+        let is_silent = |peer| !self.peers.is_heard(peer, core.now, core.settings.fetch_timeout);
         let rank = |peer| {
             4 * search.attempts.of(peer)
                 + 2 * usize::from(!voters.contains(&peer))
                 + usize::from(is_silent(peer))
         };
-        replica
-            .others()
+        core.others()
             .filter(|peer| !is_coming && self.is_worth_asking(*peer, *seq))
             .map(|peer| (peer, rank(peer)))
             .collect()
@@ -305,18 +293,14 @@ impl Synchroniser {
 
     /// Returns the peers that may be asked for a proposal now, each with a rank: the number of
     /// times that we have asked it already. The lowest rank is asked first.
-    fn proposal_sources(
-        &self,
-        search: &Search,
-        replica: &Observation<'_>,
-    ) -> Vec<(ReplicaId, usize)> {
+    fn proposal_sources(&self, search: &Search, core: &Core) -> Vec<(ReplicaId, usize)> {
         let seq = search.whereabouts.seq;
         // We do not fetch a proposal that is far ahead of our execution, because a correct primary
         // would not have sent it yet.
-        let is_early = seq.since(replica.executed) > replica.pipeline().saturating_mul(2);
-        let lacks_batch = replica.certificates.is_decided(seq) && replica.executable(seq).is_none();
-        let voters = replica.voters_for_missing_proposal(seq).into_iter();
-        let is_useful = !is_early && !lacks_batch && replica.has_room_for_proposal(seq);
+        let is_early = seq.since(core.executed()) > core.pipeline().saturating_mul(2);
+        let lacks_batch = core.certificates().is_decided(seq) && core.executable(seq).is_none();
+        let voters = core.voters_for_missing_proposal(seq).into_iter();
+        let is_useful = !is_early && !lacks_batch && core.has_room_for_proposal(seq);
         let voters = voters.filter(|_| is_useful);
         voters.map(|voter| (voter, search.attempts.of(voter))).collect()
     }
@@ -326,17 +310,17 @@ impl Synchroniser {
     /// Once a batch is decided, we can execute it without its proposal, which we then need only in
     /// order to vote. Our vote may still help peers that have not decided yet. So we make a few
     /// attempts, but only if the batch is small and recent.
-    fn needs_proposal(&self, search: &Search, replica: &Observation<'_>) -> bool {
+    fn needs_proposal(&self, search: &Search, core: &Core) -> bool {
         let seq = search.whereabouts.seq;
         let is_worth_a_vote = |digest| {
-            replica.may_vote
-                && seq.plus(replica.pipeline()) > replica.executed
+            core.may_vote()
+                && seq.plus(core.pipeline()) > core.executed()
                 && search.attempts.total() < MAX_FETCHES_ONCE_DECIDED
-                && replica.batches.get(digest).is_none_or(|batch| batch.size() <= SMALL_BYTES)
+                && core.batches.get(digest).is_none_or(|batch| batch.size() <= SMALL_BYTES)
         };
-        !replica.voters_for_missing_proposal(seq).is_empty()
-            && replica
-                .certificates
+        !core.voters_for_missing_proposal(seq).is_empty()
+            && core
+                .certificates()
                 .decided(seq)
                 .is_none_or(|decision| is_worth_a_vote(decision.digest()))
     }

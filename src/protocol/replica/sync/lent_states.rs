@@ -11,7 +11,7 @@
 
 use crate::Effects;
 use crate::chore::Chore;
-use crate::observation::Observation;
+use crate::core::Core;
 use quorate_core::types::{ClientId, Instant, ReplicaId, Seq, Span};
 use quorate_state::Tree;
 use std::collections::BTreeMap;
@@ -183,19 +183,19 @@ impl LentStates {
         &mut self,
         peer: ReplicaId,
         seq: Seq,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) -> Option<Tree> {
         // We send no part of a state that we know to differ from its certificate. Such requests do
         // occur: when software releases have computed different states, several replicas with a
         // wrong state ask each other for the certified state. If we answered, the peer would take
         // our part for a forgery.
-        if replica.states.contradicts_certificate(seq) {
+        if core.states.contradicts_certificate(seq) {
             return None;
         }
-        let own = replica.states.state(seq);
-        let tree = self.lend(Borrower::Peer(peer), seq, own, replica.now);
-        self.free_returned_states(replica, out);
+        let own = core.states.state(seq);
+        let tree = self.lend(Borrower::Peer(peer), seq, own, core.now);
+        self.free_returned_states(core, out);
         tree
     }
 
@@ -204,19 +204,19 @@ impl LentStates {
         &mut self,
         client: ClientId,
         seq: Seq,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) -> Option<Tree> {
-        let own = replica.states.state(seq);
-        let tree = self.lend_to_client(client, seq, own, replica.now);
-        self.free_returned_states(replica, out);
+        let own = core.states.state(seq);
+        let tree = self.lend_to_client(client, seq, own, core.now);
+        self.free_returned_states(core, out);
         tree
     }
 
     /// Drops the kept states that nobody is downloading any more, and periodically measures how
     /// much memory the others hold.
-    pub(crate) fn review_lent_states(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        let now = replica.now;
+    pub(crate) fn review_lent_states(&mut self, core: &Core, out: &mut Effects) {
+        let now = core.now;
         self.end_if(|borrower, loan| {
             let max_pause = match borrower {
                 Borrower::Peer(_) => MAX_PEER_PAUSE,
@@ -224,9 +224,9 @@ impl LentStates {
             };
             now.since(loan.asked_at) >= max_pause
         });
-        self.free_returned_states(replica, out);
+        self.free_returned_states(core, out);
 
-        let Some(latest) = replica.states.latest_state() else { return };
+        let Some(latest) = core.states.latest_state() else { return };
         for loan in self.loans.values_mut() {
             if loan.measure_at.take_if(|due| *due <= now).is_some() {
                 out.chore(Chore::measure(loan.seq, loan.tree.clone(), latest.clone()));
@@ -239,30 +239,30 @@ impl LentStates {
         &mut self,
         seq: Seq,
         bytes: u64,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) {
         // An old snapshot keeps all data in memory that the current state has replaced since. Under
         // steady writes, that soon includes the store's whole history of changes, whose size is at
         // most `history_bytes`. The limit must therefore be above that size, or no long download
         // could finish.
-        let parameters = &replica.epoch.parameters;
+        let parameters = &core.epoch.parameters;
         let limit = parameters.history_bytes.saturating_add(parameters.data_bytes / 4);
         self.end_if(|_, loan| loan.seq == seq && bytes > limit);
-        self.free_returned_states(replica, out);
+        self.free_returned_states(core, out);
         for loan in self.loans.values_mut().filter(|loan| loan.seq == seq) {
-            loan.measure_at = Some(replica.now.plus(MEASURING_INTERVAL));
+            loan.measure_at = Some(core.now.plus(MEASURING_INTERVAL));
         }
     }
 
-    pub(crate) fn free_returned_states(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+    pub(crate) fn free_returned_states(&mut self, core: &Core, out: &mut Effects) {
         let mut returned = mem::take(&mut self.returned);
 
         // Freeing a state on another thread is worthwhile only if that releases memory, which it
         // does not while the replica still holds the same state. We skip such states, because a
         // peer could otherwise cause a background task with each request, by asking for two of our
         // current states alternately.
-        returned.retain(|tree| !replica.states.has_tree(tree));
+        returned.retain(|tree| !core.states.has_tree(tree));
         if !returned.is_empty() {
             out.chore(Chore::free(returned));
         }

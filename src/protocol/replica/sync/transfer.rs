@@ -11,8 +11,8 @@
 
 use super::Synchroniser;
 use super::sources::{Download, MAX_OPEN, Sources};
-use crate::observation::Observation;
-use crate::serve::deferred::DeferredAnswer;
+use crate::core::Core;
+use crate::deferred::DeferredAnswer;
 use crate::{Chore, Effects, Notice, To};
 use quorate_core::types::{Committee, Instant, ReplicaId, Seq};
 use quorate_message::parameters;
@@ -58,10 +58,10 @@ impl Transfer {
     /// faulty peers and the correct but lagging peers together, so those cannot force a switch at
     /// each checkpoint. Unreachable peers also count as having failed, because we would otherwise
     /// wait for them until a network partition ends.
-    fn is_state_gone(&self, sources: &Sources, replica: &Observation<'_>) -> bool {
-        let members = replica.epoch.committee();
-        let useless = replica.others().filter(|peer| {
-            self.excluded.contains(peer) || sources.is_unresponsive(*peer, replica.now)
+    fn is_state_gone(&self, sources: &Sources, core: &Core) -> bool {
+        let members = core.epoch.committee();
+        let useless = core.others().filter(|peer| {
+            self.excluded.contains(peer) || sources.is_unresponsive(*peer, core.now)
         });
         self.excluded.len() >= members.weak_quorum()
             && useless.count() >= members.quorum() - 1
@@ -139,7 +139,7 @@ impl Synchroniser {
     pub(crate) fn begin_transfer(
         &mut self,
         target: Verified<CheckpointCertificate>,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) {
         let seq = target.seq();
@@ -150,22 +150,22 @@ impl Synchroniser {
             Some(transfer) => transfer.retarget(target),
             None => {
                 let digest = target.digest();
-                let own = if replica.states.has_wrong_value() {
+                let own = if core.states.has_wrong_value() {
                     Tree::new()
                 } else {
-                    replica.executor.state().tree().clone()
+                    core.executor.state().tree().clone()
                 };
 
                 // If our state is an earlier version of the target, we can ask the peers for just
                 // the changes since then. That does not work if our state is wrong, or if we lack
                 // the cluster's first state, because the peers never had our state.
-                let is_unrelated = replica.states.is_diverged() || replica.executor.lacks_base();
+                let is_unrelated = core.states.is_diverged() || core.executor.lacks_base();
                 let download = if is_unrelated { TreeDownload::new } else { TreeDownload::later };
                 Transfer::new(target, download(digest, own))
             }
         });
         out.notice(Notice::TransferBegan(seq));
-        self.fetch_parts(replica, out);
+        self.fetch_parts(core, out);
     }
 
     /// Ends a transfer, and drops what it has collected.
@@ -183,11 +183,11 @@ impl Synchroniser {
     }
 
     /// Fetches the next missing parts.
-    fn fetch_parts(&mut self, replica: &Observation<'_>, out: &mut Effects) {
-        let others = replica.others().collect();
+    fn fetch_parts(&mut self, core: &Core, out: &mut Effects) {
+        let others = core.others().collect();
         let Some(transfer) = &mut self.transfer else { return };
         let candidates = transfer.candidates(others);
-        for (source, fetch) in transfer.request_parts(&candidates, &mut self.sources, replica.now) {
+        for (source, fetch) in transfer.request_parts(&candidates, &mut self.sources, core.now) {
             out.send(To::Peer(source), PeerMessage::Fetch(fetch));
         }
     }
@@ -199,15 +199,15 @@ impl Synchroniser {
         seq: Seq,
         path: Path,
         part: Part,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) -> Result<(), Reject> {
         let bytes = part.encoded_bytes();
-        if !self.on_response(from, &Download::Part(seq, path.clone()), bytes, replica) {
+        if !self.on_response(from, &Download::Part(seq, path.clone()), bytes, core) {
             return Err(Reject::Unrequested);
         }
         let result = match self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq) {
-            Some(transfer) => transfer.add_part(from, &path, &part, replica.epoch.committee()),
+            Some(transfer) => transfer.add_part(from, &path, &part, core.epoch.committee()),
             None => Err(Reject::Unrequested),
         };
 
@@ -221,7 +221,7 @@ impl Synchroniser {
 
         // Even after a useless answer, the peer has one outstanding request less, so we may be able
         // to request another part.
-        self.continue_transfer(replica, out);
+        self.continue_transfer(core, out);
         result
     }
 
@@ -230,38 +230,38 @@ impl Synchroniser {
         &mut self,
         from: ReplicaId,
         seq: Seq,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) -> Result<(), Reject> {
         let is_declined = |download: &_| matches!(download, Download::Part(of, _) if *of == seq);
-        self.sources.on_declined(from, is_declined, replica.now);
+        self.sources.on_declined(from, is_declined, core.now);
         let transfer = self
             .transfer
             .as_mut()
             .filter(|transfer| transfer.target.seq() == seq)
             .ok_or(Reject::Unrequested)?;
         transfer.excluded.insert(from);
-        let is_gone = transfer.excluded.len() + 1 >= replica.epoch.committee().size();
-        if is_gone && replica.states.best().is_none_or(|best| best.seq() <= seq) {
+        let is_gone = transfer.excluded.len() + 1 >= core.epoch.committee().size();
+        if is_gone && core.states.best().is_none_or(|best| best.seq() <= seq) {
             // No peer can send this state, so they have probably moved on to later ones. We ask for
             // a later certificate, and the transfer switches to it at the next tick.
             out.send(To::Everyone, PeerMessage::Fetch(Fetch::Stable(seq)));
             return Ok(());
         }
-        self.continue_transfer(replica, out);
+        self.continue_transfer(core, out);
         Ok(())
     }
 
     /// Fetches the parts that are missing, including those whose requests have timed out or were
     /// lost. Switches to a later checkpoint if the peers no longer have this state.
-    pub(crate) fn continue_transfer(&mut self, replica: &Observation<'_>, out: &mut Effects) {
+    pub(crate) fn continue_transfer(&mut self, core: &Core, out: &mut Effects) {
         let Some(transfer) = &self.transfer else { return };
-        let is_gone = transfer.is_state_gone(&self.sources, replica);
+        let is_gone = transfer.is_state_gone(&self.sources, core);
         let target = transfer.target.seq();
-        let best = replica.states.best().cloned();
+        let best = core.states.best().cloned();
         match best.filter(|best| is_gone && best.seq() > target) {
-            Some(best) => self.begin_transfer(best, replica, out),
-            None => self.fetch_parts(replica, out),
+            Some(best) => self.begin_transfer(best, core, out),
+            None => self.fetch_parts(core, out),
         }
     }
 
@@ -273,10 +273,10 @@ impl Synchroniser {
     /// even if it sent a wrong part, which a correct peer can do if its software release has
     /// computed a different state. We cannot rely on the remaining peers alone, because they may
     /// all be faulty, and never answer.
-    pub(super) fn reconsider_sources(&mut self, replica: &Observation<'_>) {
+    pub(super) fn reconsider_sources(&mut self, core: &Core) {
         if let Some(transfer) = &mut self.transfer
-            && transfer.excluded.len() >= replica.epoch.committee().weak_quorum()
-            && transfer.target.seq() >= replica.states.highest_certified()
+            && transfer.excluded.len() >= core.epoch.committee().weak_quorum()
+            && transfer.target.seq() >= core.states.highest_certified()
         {
             transfer.excluded.clear();
         }
@@ -293,14 +293,14 @@ impl Synchroniser {
         &mut self,
         from: ReplicaId,
         WantedPart { seq, path, since, bytes }: WantedPart,
-        replica: &Observation<'_>,
+        core: &Core,
         out: &mut Effects,
     ) {
         let bytes = usize::try_from(bytes).unwrap_or(PART_BYTES).min(PART_BYTES);
-        let Some(tree) = self.lent_states.state_for_peer(from, seq, replica, out) else {
+        let Some(tree) = self.lent_states.state_for_peer(from, seq, core, out) else {
             return out.answer(from, vec![PeerMessage::NoState(seq)]);
         };
-        out.defer_answer(DeferredAnswer::to_replica(from, replica.epoch.number(), move || {
+        out.defer_answer(DeferredAnswer::to_replica(from, core.epoch.number(), move || {
             let part = tree.part_since(&path, since, bytes);
             vec![part.map_or(PeerMessage::NoState(seq), |part| PeerMessage::Part(seq, path, part))]
         }));

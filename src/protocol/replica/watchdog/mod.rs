@@ -18,7 +18,7 @@
 //!
 //! # Invariants
 //!
-//! - The [`Watchdog`] gets events and a read-only [`Observation`]. It returns deadlines and reasons
+//! - The [`Watchdog`] gets events and a read-only [`Core`]. It returns deadlines and reasons
 //!   to complain. It cannot sign, send or write anything, and leaving a view is safe at any time.
 //! - Nothing that a primary says or sends extends the deadline or its term.
 //! - The view-change timeout never grows beyond its ceiling (VC-8). That also bounds the
@@ -39,15 +39,15 @@ mod timeout;
 
 pub use evidence::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 
+use crate::core::Core;
 use crate::mempool::Pool;
-use crate::observation::Observation;
-use crate::sync::catch_up::IDLE_FACTOR;
-use crate::sync::peers::{Lag, Peers};
+use crate::peers::IDLE_FACTOR;
+use crate::peers::{Lag, Peers};
 use crate::{ReplicaSettings, ViewChangeReason};
 use complaints::Complaints;
 use evidence::Accusations;
 use quorate_core::types::{Committee, Instant, ReplicaId, Span, View};
-use quorate_message::ActiveEpoch;
+use quorate_message::{ActiveEpoch, Evidence, Verified};
 use quorate_state::work::Work;
 use std::sync::Arc;
 use terms::Terms;
@@ -62,12 +62,21 @@ const MAX_LAG_INTERVALS: u64 = 3;
 /// to run (VC-1).
 const MAX_SLOWNESS: u64 = 6;
 
+/// What the watchdog needs to know from the other components.
+pub(crate) struct Surroundings<'a> {
+    pub(crate) pool: &'a Pool,
+    pub(crate) peers: &'a Peers,
+    /// Since when a read has been waiting for a batch to be executed, if any read is waiting.
+    pub(crate) read_blocked_since: Option<Instant>,
+    pub(crate) is_in_transfer: bool,
+}
+
 /// Watches the primary, and decides when this replica should complain about it, which means calling
 /// for a view change.
 pub(crate) struct Watchdog {
-    pub(crate) complaints: Complaints,
-    pub(crate) timeouts: Timeouts,
-    pub(crate) accusations: Accusations,
+    complaints: Complaints,
+    timeouts: Timeouts,
+    accusations: Accusations,
     terms: Terms,
     /// How far this replica is behind the others.
     own_lag: Lag,
@@ -118,50 +127,61 @@ impl Watchdog {
         }
     }
 
+    pub(crate) fn complaints(&self) -> &Complaints {
+        &self.complaints
+    }
+
+    pub(crate) fn timeouts(&self) -> &Timeouts {
+        &self.timeouts
+    }
+
+    pub(crate) fn accusations(&self) -> &Accusations {
+        &self.accusations
+    }
+
     // Verdicts.
 
     /// Returns when and why this replica will complain (call for a view change), unless an event
     /// such as progress changes that first.
     pub(crate) fn complaint_due(
         &self,
-        pool: &Pool,
-        peers: &Peers,
-        replica: &Observation<'_>,
+        seen: &Surroundings<'_>,
+        core: &Core,
     ) -> Option<(Instant, ViewChangeReason)> {
-        if !self.is_content(replica) {
+        if !self.is_content(core) {
             return None;
         }
-        if let Some(why) = self.why_primary_is_gone(peers, replica) {
-            return Some((replica.now, why));
+        if let Some(why) = self.why_primary_is_gone(seen.peers, core) {
+            return Some((core.now, why));
         }
-        if replica.views.is_primary() {
+        if core.views().is_primary() {
             return None;
         }
-        let waiting_since = self.waiting_since(pool, peers, replica);
+        let waiting_since = self.waiting_since(seen, core);
         let silence = waiting_since
-            .map(|since| (self.silence_due(since, peers, replica), ViewChangeReason::Silence));
+            .map(|since| (self.silence_due(since, seen.peers, core), ViewChangeReason::Silence));
         let deadline = waiting_since
             .map(|since| (since.plus(self.timeouts.deadline()), ViewChangeReason::Deadline));
         let is_term_over = self.term_used() >= self.term();
-        let term = is_term_over.then_some((replica.now, ViewChangeReason::EndOfTerm));
+        let term = is_term_over.then_some((core.now, ViewChangeReason::EndOfTerm));
         [silence, deadline, term].into_iter().flatten().min()
     }
 
     /// The current view of this replica, or the later view that it has called for in a complaint.
-    pub(crate) fn wanted_view(&self, replica: &Observation<'_>) -> View {
-        self.complaints.wanted_by(replica.id).max(replica.views.current())
+    pub(crate) fn wanted_view(&self, core: &Core) -> View {
+        self.complaints.wanted_by(core.id).max(core.views().current())
     }
 
     /// The view that this replica has called for in a complaint, if it has not entered that view
     /// yet. The caller repeats the complaint for as long as this returns a view.
-    pub(crate) fn open_complaint(&self, replica: &Observation<'_>) -> Option<View> {
-        let wanted = self.wanted_view(replica);
-        (replica.may_vote && wanted > replica.views.last_entered()).then_some(wanted)
+    pub(crate) fn open_complaint(&self, core: &Core) -> Option<View> {
+        let wanted = self.wanted_view(core);
+        (core.may_vote() && wanted > core.views().last_entered()).then_some(wanted)
     }
 
     /// Whether this replica votes, and has not called for a later view than its current one.
-    fn is_content(&self, replica: &Observation<'_>) -> bool {
-        replica.may_vote && !self.complaints.has_complained(replica.id, replica.views.current())
+    fn is_content(&self, core: &Core) -> bool {
+        core.may_vote() && !self.complaints.has_complained(core.id, core.views().current())
     }
 
     /// Returns when this replica began to wait for the primary in this view. We go by the oldest
@@ -169,17 +189,13 @@ impl Watchdog {
     ///
     /// The result can lie in the future. That happens if all waiting requests are from clients that
     /// are over their rate limit, because the primary is not allowed to propose those yet (SC-4).
-    fn oldest_wait(&self, pool: &Pool, replica: &Observation<'_>) -> Option<Instant> {
-        if !replica.views.is_active() {
+    fn oldest_wait(&self, seen: &Surroundings<'_>, core: &Core) -> Option<Instant> {
+        if !core.views().is_active() {
             return Some(self.timed_from);
         }
         let next_empty_batch = self.empty_batches_owed.map(|since| since.max(self.last_progress));
-        let waits = [
-            pool.oldest(),
-            replica.read_blocked_since,
-            oldest_undecided(replica),
-            next_empty_batch,
-        ];
+        let waits =
+            [seen.pool.oldest(), seen.read_blocked_since, oldest_undecided(core), next_empty_batch];
         let oldest = waits.into_iter().flatten().min()?;
         Some(oldest.max(self.timed_from))
     }
@@ -191,35 +207,24 @@ impl Watchdog {
     /// primary for good. We consider the moment at which the wait exceeded its deadline. Once we
     /// have executed everything that the others had executed at that moment, and are still waiting,
     /// our lag cannot be the cause. We then blame the primary after all.
-    fn waiting_since(
-        &self,
-        pool: &Pool,
-        peers: &Peers,
-        replica: &Observation<'_>,
-    ) -> Option<Instant> {
-        let since = self.oldest_wait(pool, replica)?;
+    fn waiting_since(&self, seen: &Surroundings<'_>, core: &Core) -> Option<Instant> {
+        let since = self.oldest_wait(seen, core)?;
         let was_late_everywhere =
             since.plus(self.timeouts.deadline()) <= self.own_lag.caught_up_at();
-        let is_exempt =
-            replica.views.is_active() && is_behind(peers, replica) && !was_late_everywhere;
+        let is_exempt = core.views().is_active() && is_behind(seen, core) && !was_late_everywhere;
         (!is_exempt).then_some(since)
     }
 
     /// Returns a time that shows how far this replica lags: it has executed everything that the
     /// others had executed at that time. If it is not behind, the result is the current time
     /// (VC-3).
-    pub(crate) fn caught_up_at(&self, peers: &Peers, replica: &Observation<'_>) -> Instant {
-        if is_behind(peers, replica) { self.own_lag.caught_up_at() } else { replica.now }
+    pub(crate) fn caught_up_at(&self, seen: &Surroundings<'_>, core: &Core) -> Instant {
+        if is_behind(seen, core) { self.own_lag.caught_up_at() } else { core.now }
     }
 
     /// Returns when the primary will have been silent for too long (VC-1).
-    fn silence_due(
-        &self,
-        waiting_since: Instant,
-        peers: &Peers,
-        replica: &Observation<'_>,
-    ) -> Instant {
-        let heard = peers.heard_at(replica.views.primary()).unwrap_or_default();
+    fn silence_due(&self, waiting_since: Instant, peers: &Peers, core: &Core) -> Instant {
+        let heard = peers.heard_at(core.views().primary()).unwrap_or_default();
         let last_sign_of_life = heard.max(self.last_progress).max(self.excused_until);
         waiting_since.max(last_sign_of_life).plus(self.timeouts.view_change())
     }
@@ -231,27 +236,23 @@ impl Watchdog {
     /// A single request that waits too long is no stall, because any client can cause that by
     /// overloading the primary, and could then drive up the timeout. But no client can keep a
     /// correct primary from executing anything at all.
-    pub(crate) fn is_stalled(&self, pool: &Pool, peers: &Peers, replica: &Observation<'_>) -> bool {
-        let Some(since) = self.waiting_since(pool, peers, replica) else { return false };
+    pub(crate) fn is_stalled(&self, seen: &Surroundings<'_>, core: &Core) -> bool {
+        let Some(since) = self.waiting_since(seen, core) else { return false };
         let is_silent =
-            !replica.views.is_primary() && self.silence_due(since, peers, replica) <= replica.now;
-        let without_progress = replica.now.since(since.max(self.last_progress));
-        self.is_content(replica)
+            !core.views().is_primary() && self.silence_due(since, seen.peers, core) <= core.now;
+        let without_progress = core.now.since(since.max(self.last_progress));
+        self.is_content(core)
             && (is_silent || without_progress >= self.timeouts.deadline().halved())
     }
 
     /// Returns why there is no point in waiting for the primary of the current view (VC-21).
-    fn why_primary_is_gone(
-        &self,
-        peers: &Peers,
-        replica: &Observation<'_>,
-    ) -> Option<ViewChangeReason> {
-        let views = replica.views;
-        let primary = replica.views.primary();
+    fn why_primary_is_gone(&self, peers: &Peers, core: &Core) -> Option<ViewChangeReason> {
+        let views = core.views();
+        let primary = core.views().primary();
         // We judge the new primary's lag only as of the moment when we sent our view-change. We
         // know its progress only from its status messages. After that moment, those messages might
         // be queued behind a large new-view, which would make a healthy primary seem to lag.
-        let lags = || self.timed_from.since(peers.caught_up_at(primary)) > max_lag(replica);
+        let lags = || self.timed_from.since(peers.caught_up_at(primary)) > max_lag(core);
         if views.is_primary() {
             self.is_stopping.then_some(ViewChangeReason::Stopping)
         } else if self.accusations.skips(views.current()) {
@@ -267,20 +268,52 @@ impl Watchdog {
 
     // Events.
 
+    pub(crate) fn on_complaint(&mut self, by: ReplicaId, wanted: View) {
+        self.complaints.add(by, wanted);
+    }
+
+    pub(crate) fn on_own_complaint(&mut self, wanted: View, why: ViewChangeReason) {
+        self.complaints.add_own(wanted, why);
+    }
+
+    /// Keeps evidence, and returns whether it is new.
+    pub(crate) fn on_evidence(&mut self, evidence: &Verified<Evidence>) -> bool {
+        self.accusations.add(evidence)
+    }
+
+    pub(crate) fn restore_evidence(&mut self, evidence: Verified<Evidence>) {
+        self.accusations.restore(evidence);
+    }
+
+    /// Notes how long a batch has taken from its acceptance to its execution.
+    pub(crate) fn measure_agreement(&mut self, time: Span) {
+        self.timeouts.measure_agreement(time);
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn tolerate_faulty_primaries(&mut self) {
+        self.accusations.tolerate_faulty_primaries();
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn assume_grown_timeout(&mut self, timeout: Span) {
+        self.timeouts.assume_grown(timeout);
+    }
+
     /// Starts the timers of a view as soon as this replica sends its view-change for that view, so
     /// that the new primary gains no time by sending its new-view late.
-    pub(crate) fn on_ask_for_view(&mut self, view: View, peers: &Peers, replica: &Observation<'_>) {
-        let committee = replica.epoch.committee();
+    pub(crate) fn on_ask_for_view(&mut self, view: View, peers: &Peers, core: &Core) {
+        let committee = core.epoch.committee();
         let primary = committee.primary(view);
-        self.start_clocks_of(view, committee, replica.now);
+        self.start_clocks_of(view, committee, core.now);
 
         // A primary's term (how long it may lead) follows the mean duration of the recent views. We
         // include this view in that mean if its primary is reachable, even if we never enter the
         // view. The reason is that a faulty primary can make its successor lag, so that the
         // successor is skipped (VC-21). Counting the skipped view as a very short one shortens the
         // faulty primary's own next term.
-        let is_heard = peers.is_heard(primary, replica.now, max_lag(replica));
-        if primary == replica.id || (is_heard && !peers.is_disconnected(primary)) {
+        let is_heard = peers.is_heard(primary, core.now, max_lag(core));
+        if primary == core.id || (is_heard && !peers.is_disconnected(primary)) {
             self.terms.on_primary_alive();
         }
     }
@@ -323,16 +356,16 @@ impl Watchdog {
 
     /// Counts the time since the last tick towards the primary's term, after which it is routinely
     /// replaced (VC-20). Also adapts the view-change timeout (VC-8).
-    pub(crate) fn on_tick(&mut self, pool: &Pool, peers: &Peers, replica: &Observation<'_>) {
-        let now = replica.now;
+    pub(crate) fn on_tick(&mut self, seen: &Surroundings<'_>, core: &Core) {
+        let now = core.now;
         let last_tick = std::mem::replace(&mut self.counted_until, now);
         let passed = now.since(last_tick);
-        if !replica.is_in_transfer && !is_window_full(replica) {
-            let confirmed = peers.executed_by(replica.epoch.committee().weak_quorum());
-            let furthest = confirmed.max(replica.states.highest_certified());
-            self.own_lag.measure(replica.executed, furthest, now);
+        if !seen.is_in_transfer && !is_window_full(core) {
+            let confirmed = seen.peers.executed_by(core.epoch.committee().weak_quorum());
+            let furthest = confirmed.max(core.states.highest_certified());
+            self.own_lag.measure(core.executed(), furthest, now);
         }
-        let waiting_since = self.waiting_since(pool, peers, replica);
+        let waiting_since = self.waiting_since(seen, core);
 
         let after_execution = self.busy_until.since(last_tick);
         let waited = waiting_since.map_or(Span::ZERO, |since| now.since(since));
@@ -341,10 +374,10 @@ impl Watchdog {
         // Time in which the primary does not stall eventually lowers the timeout. Once we have
         // called for a view change, `is_stalled` is always false, so we must not count that time.
         // Otherwise a network that takes long to complete the view change would look healthy.
-        if self.is_stalled(pool, peers, replica) {
-            self.timeouts.on_stall(replica.views.primary());
-        } else if self.is_content(replica) {
-            self.timeouts.on_calm(passed, replica.epoch.committee());
+        if self.is_stalled(seen, core) {
+            self.timeouts.on_stall(core.views().primary());
+        } else if self.is_content(core) {
+            self.timeouts.on_calm(passed, core.epoch.committee());
         }
     }
 
@@ -424,14 +457,14 @@ impl Watchdog {
 /// Returns the view that we call for when we want to replace the primary. That is the next view
 /// whose primary has not announced that it declines the role. At most `f` replicas are passed over
 /// for that reason (VC-22).
-pub(crate) fn next_view(peers: &Peers, replica: &Observation<'_>) -> View {
-    let committee = replica.epoch.committee();
+pub(crate) fn next_view(peers: &Peers, core: &Core) -> View {
+    let committee = core.epoch.committee();
     let declines = |member: &ReplicaId| {
-        if *member == replica.id { replica.settings.decline_turn } else { peers.declines(*member) }
+        if *member == core.id { core.settings.decline_turn } else { peers.declines(*member) }
     };
     let passed_over: Vec<_> =
         committee.replicas().filter(declines).take(committee.faults()).collect();
-    let mut view = replica.views.current().next();
+    let mut view = core.views().current().next();
     for _ in 0..passed_over.len() {
         if passed_over.contains(&committee.primary(view)) {
             view = view.next();
@@ -440,8 +473,8 @@ pub(crate) fn next_view(peers: &Peers, replica: &Observation<'_>) -> View {
     view
 }
 
-fn max_lag(replica: &Observation<'_>) -> Span {
-    replica.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS)
+fn max_lag(core: &Core) -> Span {
+    core.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS)
 }
 
 /// Returns when the oldest undecided proposal arrived.
@@ -449,11 +482,11 @@ fn max_lag(replica: &Observation<'_>) -> Span {
 /// A batch that we have executed counts as undecided if we lack its commit certificate, as can
 /// happen after a restart. It must be decided again, because a peer that is behind may find the
 /// certificate nowhere else.
-fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
-    let proposals = replica
+fn oldest_undecided(core: &Core) -> Option<Instant> {
+    let proposals = core
         .proposals
-        .times_from(replica.provable_through.next())
-        .filter(|(seq, _)| *seq > replica.executed || !replica.certificates.is_decided(*seq));
+        .times_from(core.provable_through().next())
+        .filter(|(seq, _)| *seq > core.executed() || !core.certificates().is_decided(*seq));
     proposals.map(|(_, since)| since).min()
 }
 
@@ -463,18 +496,18 @@ fn oldest_undecided(replica: &Observation<'_>) -> Option<Instant> {
 /// view count as ahead of us. Otherwise a faulty primary could send commit certificates only to a
 /// replica that has left the view. All others would then think that they are behind, and would
 /// never blame the primary.
-pub(crate) fn is_behind(peers: &Peers, replica: &Observation<'_>) -> bool {
-    let executed = replica.executed;
-    let certified = replica.states.highest_certified();
-    let ahead = peers.count_ahead(replica.views.current(), executed.next());
-    replica.is_in_transfer
+pub(crate) fn is_behind(seen: &Surroundings<'_>, core: &Core) -> bool {
+    let executed = core.executed();
+    let certified = core.states.highest_certified();
+    let ahead = seen.peers.count_ahead(core.views().current(), executed.next());
+    seen.is_in_transfer
         || certified > executed
-        || is_window_full(replica)
-        || ahead >= replica.epoch.committee().weak_quorum()
+        || is_window_full(core)
+        || ahead >= core.epoch.committee().weak_quorum()
 }
 
-fn is_window_full(replica: &Observation<'_>) -> bool {
-    replica.provable_through.max(replica.states.highest_certified()) >= replica.window_end
+fn is_window_full(core: &Core) -> bool {
+    core.provable_through().max(core.states.highest_certified()) >= core.window_end()
 }
 
 #[cfg(feature = "testing")]

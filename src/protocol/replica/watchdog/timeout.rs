@@ -52,6 +52,8 @@ pub(crate) struct Timeouts {
     calm: Span,
     /// Samples of the time from the acceptance of a proposal to its execution.
     agreement: Samples,
+    /// Their median, which the primary needs after each input.
+    agreement_time: Span,
 }
 
 impl Timeouts {
@@ -63,6 +65,7 @@ impl Timeouts {
             stalled: BTreeSet::new(),
             calm: Span::ZERO,
             agreement: Samples::default(),
+            agreement_time: Span::ZERO,
         }
     }
 
@@ -124,11 +127,12 @@ impl Timeouts {
 
     pub(crate) fn measure_agreement(&mut self, time: Span) {
         self.agreement.add(time);
+        self.agreement_time = self.agreement.median();
     }
 
     /// The median time from accepting a proposal to executing it, or 0 without samples.
     pub(crate) fn agreement_time(&self) -> Span {
-        self.agreement.median()
+        self.agreement_time
     }
 
     /// How long this replica waits for other backups to check the client signatures in a batch,
@@ -153,7 +157,7 @@ mod invariants {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Timeouts {
                 counted: agreement, stalled;
-                fixed: settings, view_change, ceiling, calm;
+                fixed: settings, view_change, ceiling, calm, agreement_time;
             });
             inspection.one_per_replica("stalled primaries", stalled.len());
             inspection.at_most("samples of the latency", agreement.0.len(), MAX_SAMPLES);

@@ -1,12 +1,26 @@
-//! The read-only view of the replica that is passed to every component.
+//! The core of a replica: what has been agreed, executed and saved, and whether the replica may
+//! vote. **A mistake here can fork the cluster.**
 //!
-//! A component changes only itself, and what its caller lends it as `&mut`. An [`Observation`] has
-//! only shared references and copies, so a component cannot change anything through it.
+//! Only the code that connects the components changes the [`Core`]. It lends the core to the
+//! components as a shared reference, through which nothing can sign, send or write.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | this one | the questions that several components ask |
+//! | `batches` | the contents of the batches, which the agreement knows only by their digests |
+//! | `participation` | whether this replica may vote, and the start query that decides it (ST-4) |
+//! | `proposals` | the proposals that are not accepted yet, and the times of the others |
+
+mod batches;
+mod participation;
+pub(crate) mod proposals;
+
+pub(crate) use batches::Batches;
+pub use participation::Participation;
 
 use crate::ReplicaSettings;
-use crate::order::batches::Batches;
-use crate::order::proposals::Proposals;
 use crate::states::States;
+use proposals::Proposals;
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_core::wire::{self, Wire};
 use quorate_execution::{Executor, NextEpoch};
@@ -14,6 +28,7 @@ use quorate_message::transport::transfer_time;
 use quorate_message::{ActiveEpoch, Batch, BatchItem, CommitCertificate, Verified};
 use quorate_pbft::{Agreement, Certificates, Views};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The unexecuted proposals that a backup holds may take as many bytes as this many batches of the
 /// maximum size (NC-13). A correct primary has less than that in progress, so it is not hindered.
@@ -24,45 +39,70 @@ const MAX_HELD_BATCHES: u64 = 4;
 /// about as long as one worst-case batch.
 const MAX_OPERATIONS_AHEAD: u64 = 8_192;
 
-/// A read-only view of a replica. Nothing in it can sign, send or write.
-pub(crate) struct Observation<'a> {
+/// The parts of a replica that all components may read.
+pub(crate) struct Core {
     pub(crate) id: ReplicaId,
+    pub(crate) settings: ReplicaSettings,
+    pub(crate) epoch: Arc<ActiveEpoch>,
+    pub(crate) participation: Participation,
+    pub(crate) agreement: Agreement,
+    pub(crate) batches: Batches,
+    pub(crate) proposals: Proposals,
+    pub(crate) executor: Executor,
+    pub(crate) states: States,
+    /// The time of the current input.
     pub(crate) now: Instant,
     pub(crate) wall_clock: Timestamp,
-    pub(crate) may_vote: bool,
-    /// Whether this replica lacks the voting key that the epoch lists.
-    pub(crate) awaits_next_epoch: bool,
-    pub(crate) is_in_transfer: bool,
-    pub(crate) executed: Seq,
-    /// The sequence number up to which this replica has executed the batches, and can prove them to
-    /// others with commit certificates.
-    pub(crate) provable_through: Seq,
-    pub(crate) window_end: Seq,
-    /// Since when a read has been waiting for a batch to be executed, if any read is waiting.
-    pub(crate) read_blocked_since: Option<Instant>,
-    pub(crate) settings: &'a ReplicaSettings,
-    pub(crate) epoch: &'a ActiveEpoch,
-    pub(crate) agreement: &'a Agreement,
-    pub(crate) views: &'a Views,
-    pub(crate) certificates: &'a Certificates,
-    pub(crate) batches: &'a Batches,
-    pub(crate) proposals: &'a Proposals,
-    pub(crate) states: &'a States,
-    pub(crate) executor: &'a Executor,
 }
 
-impl<'a> Observation<'a> {
+impl Core {
+    pub(crate) fn views(&self) -> &Views {
+        self.agreement.views()
+    }
+
+    pub(crate) fn certificates(&self) -> &Certificates {
+        self.agreement.certificates()
+    }
+
+    pub(crate) fn window_end(&self) -> Seq {
+        self.agreement.window_end()
+    }
+
+    pub(crate) fn executed(&self) -> Seq {
+        self.executor.executed()
+    }
+
+    /// Returns the last sequence number up to which this replica has both executed the batches and
+    /// holds their commit certificates, so that it can prove them to others.
+    ///
+    /// This can be lower than the executed number, because a state transfer brings no commit
+    /// certificates. We fetch the missing certificates above the stable checkpoint, because we may
+    /// be the only replica from which a lagging peer can get them.
+    pub(crate) fn provable_through(&self) -> Seq {
+        self.agreement.certificates().decided_through().min(self.executed())
+    }
+
+    /// Whether this replica may sign votes.
+    pub(crate) fn may_vote(&self) -> bool {
+        self.participation == Participation::Voting
+    }
+
+    /// Whether this replica lacks the voting key that the epoch lists.
+    pub(crate) fn awaits_next_epoch(&self) -> bool {
+        self.participation == Participation::AwaitingNextEpoch
+    }
+
     // Members and views.
 
     /// Whether this replica has entered its view, and is not the primary.
     pub(crate) fn is_active_backup(&self) -> bool {
-        self.views.is_active() && !self.views.is_primary()
+        self.views().is_active() && !self.views().is_primary()
     }
 
     /// The view number that this replica reports to clients. It is shifted so that a client can
     /// compute the primary from it without knowing the epoch's first primary.
     pub(crate) fn view_for_clients(&self) -> View {
-        self.epoch.committee().view_for_clients(self.views.current())
+        self.epoch.committee().view_for_clients(self.views().current())
     }
 
     /// Returns how long it takes to send this many bytes to all other members over the slowest
@@ -95,26 +135,28 @@ impl<'a> Observation<'a> {
     // Proposals and decisions.
 
     /// The commit certificate for a sequence number, if this replica also has the batch.
-    pub(crate) fn executable(&self, seq: Seq) -> Option<&'a Verified<CommitCertificate>> {
-        self.certificates.decided(seq).filter(|certificate| self.batches.has(certificate.digest()))
+    pub(crate) fn executable(&self, seq: Seq) -> Option<&Verified<CommitCertificate>> {
+        self.certificates()
+            .decided(seq)
+            .filter(|certificate| self.batches.has(certificate.digest()))
     }
 
     /// The other backups that voted for a proposal that this replica lacks.
     pub(crate) fn voters_for_missing_proposal(&self, seq: Seq) -> BTreeSet<ReplicaId> {
-        let Some(slot) = self.views.slot(seq).filter(|slot| slot.proposal().is_none()) else {
+        let Some(slot) = self.views().slot(seq).filter(|slot| slot.proposal().is_none()) else {
             return BTreeSet::new();
         };
         let received = self.proposals.pending(seq).map(|pending| pending.body.digest());
         let voters =
             slot.prepares().voters_except(received).chain(slot.commits().voters_except(received));
-        voters.filter(|voter| *voter != self.id && *voter != self.views.primary()).collect()
+        voters.filter(|voter| *voter != self.id && *voter != self.views().primary()).collect()
     }
 
     /// The total bytes of the batches proposed above this sequence number, whether or not this
     /// replica has accepted them yet.
     pub(crate) fn proposed_bytes_above(&self, seq: Seq) -> u64 {
         let accepted =
-            self.views.accepted(seq.next()).filter_map(|(_, digest)| self.batches.get(digest));
+            self.views().accepted(seq.next()).filter_map(|(_, digest)| self.batches.get(digest));
         let pending = self.proposals.all_pending().filter(|(number, _)| *number > seq);
         let sizes =
             accepted.map(Batch::size).chain(pending.map(|(_, pending)| pending.body.size()));
@@ -132,7 +174,7 @@ impl<'a> Observation<'a> {
         // A replica executes nothing while it fetches a state, but the others might need its votes.
         // If all of its unexecuted batches counted towards the limit, it would soon reach the limit
         // and stop voting. So we count only the batches above the highest certified checkpoint.
-        let done = self.executed.max(self.states.highest_certified());
+        let done = self.executed().max(self.states.highest_certified());
         let limit = self.epoch.parameters.batch_bytes.saturating_mul(MAX_HELD_BATCHES);
         seq <= done.next() || self.proposed_bytes_above(done) < limit
     }
@@ -144,14 +186,15 @@ impl<'a> Observation<'a> {
     /// cost of a batch is only known once it has been executed, so we limit the number of batches
     /// and of their operations instead.
     pub(crate) fn may_vote_ahead(&self, seq: Seq, batch: &Batch) -> bool {
-        let next = self.executed.next();
+        let next = self.executed().next();
         if seq <= next {
             return true;
         }
-        if seq.since(self.executed) > self.pipeline() {
+        if seq.since(self.executed()) > self.pipeline() {
             return false;
         }
-        let accepted = self.views.accepted(next).filter_map(|(_, digest)| self.batches.get(digest));
+        let accepted =
+            self.views().accepted(next).filter_map(|(_, digest)| self.batches.get(digest));
         let items = accepted.chain([batch]).flat_map(Batch::items);
         let operations: u64 = items.map(BatchItem::operations).sum();
         operations <= MAX_OPERATIONS_AHEAD
@@ -171,20 +214,20 @@ impl<'a> Observation<'a> {
     ///
     /// Votes do not count here: a faulty replica can vote on any number.
     pub(crate) fn highest_proposed(&self) -> Seq {
-        let proposed = self.views.accepted(Seq::GENESIS).next_back().map(|(seq, _)| seq);
-        let decided = self.certificates.last_decided();
-        proposed.max(decided).unwrap_or_default().max(self.executed)
+        let proposed = self.views().accepted(Seq::GENESIS).next_back().map(|(seq, _)| seq);
+        let decided = self.certificates().last_decided();
+        proposed.max(decided).unwrap_or_default().max(self.executed())
     }
 
     /// The highest sequence number with a proposal or a vote.
     pub(crate) fn highest_seen(&self) -> Seq {
-        let slots = self.views.slots(Seq::GENESIS).next_back().map(|(seq, _)| seq);
-        let decided = self.certificates.last_decided();
+        let slots = self.views().slots(Seq::GENESIS).next_back().map(|(seq, _)| seq);
+        let decided = self.certificates().last_decided();
         slots
             .max(self.proposals.last_unaccepted())
             .max(decided)
             .unwrap_or_default()
-            .max(self.executed)
+            .max(self.executed())
     }
 
     // The end of the epoch.
@@ -208,7 +251,7 @@ impl<'a> Observation<'a> {
     /// It cannot tell whether that checkpoint was the epoch's last, so it assumes so (ST-12).
     pub(crate) fn may_have_ended_epoch(&self) -> bool {
         self.executor.configuration().epoch > self.epoch.number()
-            || self.agreement.own_checkpoint_votes().any(|vote| vote.body.seq > self.executed)
+            || self.agreement.own_checkpoint_votes().any(|vote| vote.body.seq > self.executed())
     }
 
     /// Whether the epoch needs further batches, even empty ones, to reach its last sequence number
@@ -218,7 +261,7 @@ impl<'a> Observation<'a> {
     pub(crate) fn needs_empty_batches(&self) -> bool {
         match self.epoch_end() {
             Some(end) => end > self.states.highest_certified(),
-            None if self.lacks_first_checkpoint(self.executed) => true,
+            None if self.lacks_first_checkpoint(self.executed()) => true,
             // The epoch's end is not fixed until the members have announced new keys, or a timeout
             // has passed. That timeout is measured by the timestamps of executed batches, so
             // without further batches it would never expire.
@@ -238,13 +281,13 @@ impl<'a> Observation<'a> {
     // Clients.
 
     /// Whether this replica answers reads at all (RD-5).
-    pub(crate) fn may_answer_reads(&self) -> bool {
+    pub(crate) fn may_answer_reads(&self, is_in_transfer: bool) -> bool {
         // A read must wait for every batch for which this replica may have sent a commit. A
         // restarted replica finds out which batches those are from its log, and by querying its
         // peers. It is allowed to vote only once enough peers have answered, so `may_vote` tells us
         // that this step is complete.
-        let knows_barrier = self.may_vote;
-        let trusts_state = !self.is_in_transfer && !self.states.is_diverged();
+        let knows_barrier = self.may_vote();
+        let trusts_state = !is_in_transfer && !self.states.is_diverged();
 
         // The next epoch may have begun and accepted writes that we will never hear of.
         let is_current = !self.may_have_ended_epoch();
@@ -252,32 +295,38 @@ impl<'a> Observation<'a> {
     }
 }
 
-/// Borrows an [`Observation`] from a replica. A method would borrow the whole replica, including
-/// the component that receives the observation.
-macro_rules! observe {
-    ($replica:expr) => {
-        &$crate::observation::Observation {
-            id: $replica.id,
-            now: $replica.now.instant,
-            wall_clock: $replica.now.wall,
-            may_vote: $replica.may_vote(),
-            awaits_next_epoch: $replica.epochs.awaits_next_epoch(),
-            is_in_transfer: $replica.is_in_transfer(),
-            executed: $replica.executed(),
-            provable_through: $replica.provable_through(),
-            window_end: $replica.agreement.window_end(),
-            read_blocked_since: $replica.reads.blocked_since($replica.executed()),
-            settings: &$replica.settings,
-            epoch: &$replica.epoch,
-            agreement: &$replica.agreement,
-            views: $replica.agreement.views(),
-            certificates: $replica.agreement.certificates(),
-            batches: &$replica.batches,
-            proposals: &$replica.proposals,
-            states: &$replica.states,
-            executor: &$replica.executor,
-        }
-    };
-}
+#[cfg(feature = "testing")]
+mod invariants {
+    use super::*;
+    use quorate_core::fields;
+    use quorate_core::invariants::{Inspection, Invariants};
 
-pub(crate) use observe;
+    impl Invariants for Core {
+        fn check_invariants(&self, inspection: &mut Inspection) {
+            fields!(inspection, self => Core {
+                counted: participation;
+                nested: agreement, batches, proposals, states;
+                single: epoch, executor;
+                fixed: id, settings, now, wall_clock;
+            });
+            if let Participation::Starting { answered, asked_again, .. } = participation {
+                inspection.one_per_replica("start answers", answered.len().max(asked_again.len()));
+            }
+            inspection.is_current("the committee of the epoch", self.epoch.committee());
+            proposals.check_view(self.views().current(), agreement.stable(), inspection);
+
+            let mut prepared = agreement.certificates().all_prepared();
+            let has_all = prepared.all(|certificate| batches.has(certificate.digest()));
+            inspection.holds("the replica has the batches that the agreement relies on", has_all);
+
+            let is_stuck = states.is_stuck() && *participation != Participation::Halted;
+            inspection.holds("a state that checkpoints wait for is being saved", !is_stuck);
+
+            // We never execute beyond the window of sequence numbers on which we may vote, so a
+            // state above that window must come from a state transfer. We keep only one unsaved
+            // state of that kind (SY-4).
+            let above_window = states.undurable().filter(|seq| *seq > agreement.window_end());
+            inspection.at_most("unsaved states above the window", above_window.count(), 1);
+        }
+    }
+}

@@ -1,34 +1,14 @@
-//! The other replicas: their statuses and their latest messages.
+//! What this replica has heard from the others: their statuses, and how far they lag. The
+//! synchroniser keeps this up to date, and lends it to the components that judge a peer.
+//!
+//! All of it is unsigned, and so only a hint.
 
 use quorate_core::types::{Committee, Instant, ReplicaId, Seq, Span, View};
-use quorate_core::wire;
-use quorate_message::transport::SMALL_BYTES;
-use quorate_message::{Signed, SignedVote, StatusMessage, Verified, Vote, VoteId, VoteKind};
+use quorate_message::StatusMessage;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-/// The latest vote of each kind from one peer. That peer asks for them when it starts, to detect
-/// whether its disk has lost votes (ST-4, ST-5). The votes are in an `Arc` because they may be
-/// large.
-#[derive(Clone, Default)]
-pub(crate) struct LatestVotes(BTreeMap<VoteKind, Arc<SignedVote>>);
-
-impl LatestVotes {
-    /// Returns those of a peer's votes that we show it after its restart, so that it can check
-    /// whether its disk has lost any. `entered` is the last view that we have entered.
-    ///
-    /// We leave out a large vote of an earlier view, such as a new-view, if the peer has signed a
-    /// commit since. A disk that has lost the large vote has also lost the later commit, so showing
-    /// the commit is enough (TR-8). Otherwise each former primary would get its old new-view from
-    /// all peers at once, which takes seconds on a slow link.
-    pub(crate) fn worth_showing(&self, entered: View) -> Vec<SignedVote> {
-        let committed_in = self.0.get(&VoteKind::Commit).map(|commit| commit.id().view);
-        let is_outdated = |view: View| view < entered && committed_in >= Some(view);
-        let is_worth_showing =
-            |vote: &&SignedVote| wire::size(*vote) <= SMALL_BYTES || !is_outdated(vote.id().view);
-        self.0.values().map(Arc::as_ref).filter(is_worth_showing).cloned().collect()
-    }
-}
+/// An idle replica sends its status this many times less often.
+pub(crate) const IDLE_FACTOR: u64 = 5;
 
 /// Measures how far one replica (the follower) is behind another (the leader), in time and not in
 /// sequence numbers.
@@ -74,8 +54,6 @@ struct Peer {
     epoch_proofs_sent: Option<Instant>,
     /// If the peer still lacks the current new-view at this time, we forward the new-view to it.
     new_view_due: Option<Instant>,
-    /// The peer's own latest votes, which we show it when it restarts (ST-4).
-    latest: LatestVotes,
 }
 
 impl Peer {
@@ -262,7 +240,7 @@ impl Peers {
         self.view_changed
     }
 
-    // Latest messages.
+    // Epochs.
 
     /// Whether to send a peer in an earlier epoch the certificates that prove the current one. We
     /// do so at most once per `pause`.
@@ -278,28 +256,6 @@ impl Peers {
             peer.epoch_proofs_sent = Some(now);
         }
         is_due
-    }
-
-    /// Keeps one vote of each kind for each signer, to show it if that replica restarts (ST-5).
-    pub(crate) fn store_latest<T: Vote>(&mut self, vote: &Verified<Signed<T>>)
-    where
-        Signed<T>: Into<SignedVote>,
-    {
-        let LatestVotes(latest) = &mut self.peers.entry(vote.body.by()).or_default().latest;
-        let id = vote.body.id();
-
-        // We keep the vote with the highest sequence number. The signer compares it with its log
-        // after a restart, and log compaction deletes that vote last. It is not necessarily the
-        // most recently signed vote, since a new view votes on lower sequence numbers again.
-        let position = |id: VoteId| (id.seq, id.view);
-        if latest.get(&id.kind).is_none_or(|latest| position(latest.id()) < position(id)) {
-            latest.insert(id.kind, Arc::new(Signed::clone(vote).into()));
-        }
-    }
-
-    /// Returns the latest messages of a peer.
-    pub(crate) fn latest_of(&self, peer: ReplicaId) -> LatestVotes {
-        self.peers.get(&peer).map(|peer| peer.latest.clone()).unwrap_or_default()
     }
 
     // Fetches.
@@ -332,15 +288,11 @@ mod invariants {
     }
 
     impl Invariants for Peer {
-        fn check_invariants(&self, inspection: &mut Inspection) {
-            fields!(inspection, self => Peer {
-                counted: latest;
+        fn check_invariants(&self, _inspection: &mut Inspection) {
+            fields!(_inspection, self => Peer {
                 single: status;
-                fixed: heard, is_disconnected, lag, helped,
-                    epoch_proofs_sent, new_view_due;
+                fixed: heard, is_disconnected, lag, helped, epoch_proofs_sent, new_view_due;
             });
-            let LatestVotes(by_kind) = latest;
-            inspection.at_most("latest votes of a peer", by_kind.len(), 6);
         }
     }
 }

@@ -11,18 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(crate) struct Proposals {
-    pub(super) pending: BTreeMap<Seq, PendingProposal>,
+    pub(crate) pending: BTreeMap<Seq, PendingProposal>,
     /// Proposals with invalid batches. We keep them because a second proposal for the same number
     /// would prove that the primary has equivocated.
-    pub(super) rejected: BTreeMap<Seq, Verified<Signed<PrePrepare>>>,
+    pub(crate) rejected: BTreeMap<Seq, Verified<Signed<PrePrepare>>>,
     accepted: BTreeMap<Seq, Times>,
     /// If a peer votes for a different proposal than the one that we accepted, we send it our
     /// proposal as evidence against the primary. We do that only once for each sequence number, and
     /// remember those numbers here.
-    pub(super) conflicts_shown: BTreeSet<Seq>,
+    pub(crate) conflicts_shown: BTreeSet<Seq>,
     /// Since when this replica, as the new primary, has been waiting for a batch that its new-view
     /// would carry over.
-    pub(super) missing_batches_since: Option<Instant>,
+    pub(crate) missing_batches_since: Option<Instant>,
     /// When this replica last executed a batch of an earlier primary.
     pub(crate) inherited_at: Instant,
 }
@@ -50,7 +50,7 @@ impl Proposals {
     }
 
     /// Returns evidence if this replica has rejected another proposal for the same number.
-    pub(super) fn conflict_with_rejected(
+    pub(crate) fn conflict_with_rejected(
         &self,
         proposal: &Verified<Signed<PrePrepare>>,
     ) -> Option<Verified<Evidence>> {
@@ -72,11 +72,11 @@ impl Proposals {
         accepted.chain(self.pending.range(first..).map(|(seq, pending)| (*seq, pending.since)))
     }
 
-    pub(super) fn on_accepted(&mut self, seq: Seq, now: Instant) {
+    pub(crate) fn on_accepted(&mut self, seq: Seq, now: Instant) {
         self.accepted.insert(seq, Times { accepted_at: now, voted_at: now });
     }
 
-    pub(super) fn on_voted(&mut self, seq: Seq, now: Instant) {
+    pub(crate) fn on_voted(&mut self, seq: Seq, now: Instant) {
         self.accepted.entry(seq).and_modify(|times| times.voted_at = now);
     }
 

@@ -8,11 +8,10 @@
 //! and the other way round. So a batch is large enough once it serves half of the clients, and the
 //! other half fills the next batch while this one is being agreed on.
 
-use super::pool::{Pool, Requester, requester_of};
-use crate::observation::Observation;
+use super::Situation;
+use crate::mempool::{Pool, Requester, batch_limits, requester_of};
 use quorate_core::types::{Instant, Seq, Span};
 use quorate_execution::{ExecutedItem, ItemOutcome};
-use quorate_message::Parameters;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -31,15 +30,6 @@ const ENOUGH_BYTES: usize = 64 << 10;
 /// If the replicas are far apart, the primary is allowed more small batches in progress. We divide
 /// the time that agreement takes by this interval: for example, 50 ms allow ten batches.
 const SMALL_BATCH_INTERVAL: Span = Span::milliseconds(5);
-
-/// Maximum items in a batch, and maximum bytes of all items together.
-pub(super) fn batch_limits(parameters: &Parameters) -> (usize, usize) {
-    /// Bytes of a batch besides its items: the timestamp and two lengths.
-    const OVERHEAD: u64 = 64;
-    let max_items = usize::try_from(parameters.batch_items).unwrap_or(usize::MAX);
-    let max_bytes = parameters.batch_bytes.saturating_sub(OVERHEAD);
-    (max_items, usize::try_from(max_bytes).unwrap_or(usize::MAX))
-}
 
 /// The state of the batching delay at the primary.
 #[derive(Default)]
@@ -61,10 +51,16 @@ impl BatchingDelay {
     /// Counts the active clients, and those that will probably send a request soon, after the batch
     /// `seq` was executed.
     ///
-    /// We expect the clients that the batch has just served, and the senders that have an item in
-    /// the pool. Senders that the primary is holding back for exceeding a limit are left out.
-    pub(super) fn count_clients(&mut self, seq: Seq, executed: &[ExecutedItem], pool: &Pool) {
-        self.expected_clients = pool.unheld_requesters();
+    /// We expect the clients that the batch has just served, and the `waiting` senders that have an
+    /// item in the pool. Those leave out the senders that the primary holds back for exceeding a limit.
+    pub(super) fn count_clients(
+        &mut self,
+        seq: Seq,
+        executed: &[ExecutedItem],
+        waiting: usize,
+        pool: &Pool,
+    ) {
+        self.expected_clients = waiting;
 
         // A faulty primary can invent any number of clients, so only signed requests count.
         let signed = executed.iter().filter(|item| item.outcome != ItemOutcome::Unsigned);
@@ -76,13 +72,9 @@ impl BatchingDelay {
         self.active.retain(|_, served| seq.since(*served) < ACTIVE_BATCHES);
     }
 
-    /// Measures how long the batch that was just executed took since its proposal, if this replica
-    /// is the primary.
-    pub(super) fn measure_agreement(&mut self, replica: &Observation<'_>) {
-        let accepted_at =
-            replica.proposals.accepted_at(replica.executed).filter(|_| replica.views.is_primary());
-        let taken = accepted_at.map(|at| replica.now.since(at));
-        self.min_agreement = self.min_agreement.into_iter().chain(taken).min();
+    /// Notes how long one of this primary's batches has taken from its proposal to its execution.
+    pub(super) fn measure_agreement(&mut self, taken: Span) {
+        self.min_agreement = Some(self.min_agreement.map_or(taken, |least| least.min(taken)));
     }
 
     /// The time that agreement takes without any load, as far as it is known.
@@ -95,45 +87,33 @@ impl BatchingDelay {
         self.since = None;
     }
 
-    /// Whether to hold the batch for this sequence number back until more requests arrive.
-    pub(super) fn should_delay(
-        &mut self,
-        seq: Seq,
-        pool: &Pool,
-        agreement_time: impl FnOnce() -> Span,
-        replica: &Observation<'_>,
-    ) -> bool {
-        let (items, bytes) = pool.backlog();
-        let (max_items, max_bytes) = batch_limits(&replica.epoch.parameters);
+    /// Whether to hold the next batch back until more requests arrive.
+    pub(super) fn should_delay(&mut self, situation: &Situation<'_>) -> bool {
+        let Situation { items, bytes, .. } = *situation;
+        let (max_items, max_bytes) = batch_limits(situation.parameters);
         let expected = self.expected_clients;
         let clients = if self.is_crowded() { self.active.len().max(expected) } else { expected };
         let enough_items = clients.div_ceil(2).clamp(*ENOUGH_ITEMS.start(), *ENOUGH_ITEMS.end());
         if items >= max_items.min(enough_items) || bytes >= max_bytes.min(ENOUGH_BYTES) {
             return false;
         }
-        if !self.allows_small_batch(seq, pool, replica) {
+        if !self.allows_small_batch(situation) {
             return true;
         }
-        if items == 0 || pool.ready_requesters() >= expected {
+        if items == 0 || situation.ready_senders >= expected {
             return false;
         }
-        self.since.get_or_insert(replica.now);
-        self.deadline(seq, pool, agreement_time, replica).is_some_and(|due| replica.now < due)
+        self.since.get_or_insert(situation.now);
+        self.deadline(situation).is_some_and(|due| situation.now < due)
     }
 
-    /// Returns the time at which the delay ends, and the waiting requests are proposed for `seq`
-    /// even if no more have arrived.
-    pub(super) fn deadline(
-        &self,
-        seq: Seq,
-        pool: &Pool,
-        agreement_time: impl FnOnce() -> Span,
-        replica: &Observation<'_>,
-    ) -> Option<Instant> {
+    /// Returns the time at which the delay ends, and the waiting requests are proposed even if no
+    /// more have arrived.
+    pub(super) fn deadline(&self, situation: &Situation<'_>) -> Option<Instant> {
         let since = self.since?;
-        let may_propose =
-            self.allows_small_batch(seq, pool, replica) && pool.ready_requesters() > 0;
-        may_propose.then(|| since.plus(replica.settings.batching_delay.min(agreement_time())))
+        let may_propose = self.allows_small_batch(situation) && situation.ready_senders > 0;
+        let delay = situation.settings.batching_delay.min(situation.median_agreement);
+        may_propose.then(|| since.plus(delay))
     }
 
     /// Whether there are enough clients to keep the replicas' CPUs busy. If the replicas are far
@@ -146,10 +126,10 @@ impl BatchingDelay {
     ///
     /// A batch that is waiting for the network costs no CPU time, so more small batches are allowed
     /// if the replicas are far apart.
-    fn allows_small_batch(&self, seq: Seq, pool: &Pool, replica: &Observation<'_>) -> bool {
+    fn allows_small_batch(&self, situation: &Situation<'_>) -> bool {
         let for_distance = self.min_agreement.map_or(0, |time| time.0 / SMALL_BATCH_INTERVAL.0);
-        let usual = replica.settings.eager_batches.max(for_distance);
-        let allowed = if pool.has_full_window() {
+        let usual = situation.settings.eager_batches.max(for_distance);
+        let allowed = if situation.has_busy_client {
             // We allow one more small batch while a busy client is held back by its limit on work
             // in progress. Without the extra batch, the small requests of other clients would wait
             // twice: first for the busy client's current batch, and then for its next requests,
@@ -162,7 +142,7 @@ impl BatchingDelay {
         } else {
             usual
         };
-        seq.previous().since(replica.executed) < allowed
+        situation.batches_in_progress < allowed
     }
 }
 
