@@ -89,7 +89,6 @@ pub(super) fn of(error: &Error) -> Status {
         Error::InvalidRequest(
             SubmitError::TooManyWatches(_)
             | SubmitError::QueueFull { .. }
-            | SubmitError::QueueTooLarge { .. }
             | SubmitError::TooManyReads(_)
             | SubmitError::OutcomesNotTaken(_),
         ) => too_many_requests(),

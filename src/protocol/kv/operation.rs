@@ -621,21 +621,27 @@ impl KvOperation {
 
     /// Whether the operation only reads, and can be sent as a query.
     pub fn is_read(&self) -> bool {
+        // A query for a history has to be ordered, although it writes nothing.
+        !self.may_write() && !matches!(self, KvOperation::History(_))
+    }
+
+    /// Whether the operation may change anything, so that its outcome is unknown after a timeout.
+    pub fn may_write(&self) -> bool {
         let is_write = |action: &Action| matches!(action, Action::Put(_) | Action::Delete(_));
         match self {
-            KvOperation::Do(_) | KvOperation::Txn(_) => !self.actions().any(is_write),
-            KvOperation::Consent(operation) => operation.is_read(),
+            KvOperation::Do(_) | KvOperation::Txn(_) => self.actions().any(is_write),
+            KvOperation::Consent(operation) => !operation.is_read(),
             KvOperation::Revision
             | KvOperation::Watch(_)
             | KvOperation::Size
             | KvOperation::CheckRead(_)
-            | KvOperation::Usage => true,
+            | KvOperation::History(_)
+            | KvOperation::Usage => false,
             KvOperation::Compact(_)
             | KvOperation::RaiseRevision(_)
             | KvOperation::Lease(_)
             | KvOperation::Call { .. }
-            | KvOperation::Upload(_)
-            | KvOperation::History(_) => false,
+            | KvOperation::Upload(_) => true,
         }
     }
 

@@ -27,6 +27,12 @@
 //! correct replica may see the operation refused for lack of room, and executed later. For a
 //! quorum read its first answer counts.
 //!
+//! # Several callers
+//!
+//! Operations wait in one queue (`queue.rs`) until they are signed. Those of
+//! [`Session::submit_shared`] are combined into bundles there, and `pacing.rs` decides how long a
+//! bundle waits for further callers. Each caller has a ticket, and gets its own outcome.
+//!
 //! # Retries and unknown outcomes
 //!
 //! A request goes to the primary first (NC-1), then to all replicas. It is repeated only where it
@@ -97,9 +103,11 @@ pub mod lease;
 pub mod mirror;
 pub mod outcome;
 mod output;
+mod pacing;
+mod queue;
 mod reads;
 mod receipt_collection;
-pub mod requests;
+mod requests;
 mod session;
 mod settings;
 mod tally;
@@ -115,8 +123,8 @@ pub use outcome::{
     SubmitError, Ticket, TicketOutcome,
 };
 pub use output::MAX_OUTGOING;
+pub use queue::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
 pub use reads::{MAX_READS, Query};
-pub use requests::{MAX_WAITING_BYTES, MAX_WAITING_OPERATIONS};
 pub use session::{MAX_OUTCOMES, Session, Setup};
 pub use settings::ClientSettings;
 pub use watches::{MAX_WATCHES, WatchId, WatchProgress};

@@ -9,8 +9,8 @@ use quorate_state::Refusal;
 /// Identifies a bundle or a read. Its outcomes are reported with it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Ticket {
-    /// A bundle, with the first and last number of its operations.
-    Submitted(RequestNumber, RequestNumber),
+    /// A caller's operations. These tickets are counted from 1.
+    Submitted(u64),
     /// A quorum read, with its own number.
     Read(RequestNumber),
 }
@@ -263,27 +263,15 @@ pub enum SubmitError {
     /// Too many watches are open.
     #[error("{0} watches are open, which is the limit: close some, or use another client")]
     TooManyWatches(usize),
-    /// The window is full, and so is the queue behind it.
+    /// Too many operations are waiting to be sent.
     #[error(
-        "{waiting} operations are queued, and the limit is {limit}: number {oldest} has no outcome \
-         yet; wait for it, or abandon it"
+        "{operations} operations with {bytes} bytes are queued, which is the limit; wait for outcomes"
     )]
     QueueFull {
         /// Operations in the queue.
-        waiting: u64,
-        /// Operations allowed in the queue.
-        limit: u64,
-        /// The lowest number without an outcome.
-        #[doc(hidden)]
-        oldest: RequestNumber,
-    },
-    /// The queue behind the window would have too many bytes.
-    #[error("{bytes} bytes would be queued, but the limit is {limit}; wait for outcomes")]
-    QueueTooLarge {
-        /// Bytes in the queue, with this bundle.
+        operations: u64,
+        /// Their bytes.
         bytes: u64,
-        /// Bytes allowed in the queue.
-        limit: u64,
     },
     /// Too many reads are in progress.
     #[error("{0} reads are in progress, which is the limit; wait for their outcomes")]

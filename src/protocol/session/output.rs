@@ -45,7 +45,7 @@ mod invariants {
                 counted: outgoing, outcomes, wrong_answers;
             });
             inspection.at_most("outgoing messages", outgoing.len(), MAX_OUTGOING);
-            inspection.at_most("outcomes", outcomes.len(), 2 * crate::MAX_OUTCOMES);
+            inspection.at_most("outcomes", outcomes.len(), 3 * crate::MAX_OUTCOMES);
             inspection.one_per_replica("counts of wrong answers", wrong_answers.len());
         }
     }

@@ -1,14 +1,15 @@
 //! Ordered operations: assigns their numbers, counts the replies, and retries.
 //!
-//! A **bundle** is a list of operations that travel in one signed request. Each operation has a
-//! number of its own, and is **open** until `W` replicas have reported the same result for it,
-//! or a quorum has done so tentatively.
+//! A **bundle** is a list of operations that travel in one signed request, for one or more callers.
+//! Each operation gets a number when its bundle leaves the [`Queue`], and is then **open** until `W`
+//! replicas have reported the same result for it, or a quorum has done so tentatively.
 
 use super::delivery::{Delivery, Sent};
 use super::outcome::{
     Done, ReadFailure, ReadResponse, ReadSource, ReceiptFailure, SubmitError, Ticket, TicketOutcome,
 };
 use super::output::Output;
+use super::queue::{Queue, Sharing, Submission, bytes};
 use super::receipt_collection::ExecutedBundle;
 use super::settings::ClientSettings;
 use super::tally::Tally;
@@ -22,12 +23,6 @@ use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{Command, Parameters, Reject, Reply, ReplyOutcome, Request, Signed};
 use quorate_state::{Refusal, clients};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Maximum operations that wait for room in the window.
-pub const MAX_WAITING_OPERATIONS: u64 = 4_096;
-
-/// Maximum bytes of operations that wait for room in the window.
-pub const MAX_WAITING_BYTES: u64 = 16 << 20;
 
 /// Time without a result after which a session may have been evicted (CL-16).
 const MAX_IDLE: Span = Span::seconds(2);
@@ -87,18 +82,10 @@ struct TentativeReport {
 struct Operation {
     /// The first number of its bundle.
     bundle: RequestNumber,
-    /// None until the operation is signed for a session.
-    digest: Option<Digest>,
+    digest: Digest,
     reports: Tally<Report>,
     /// These are apart from the final replies, which we may still need from the same replicas.
     tentative: Tally<TentativeReport>,
-}
-
-/// Whether the caller still waits for the outcome.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Caller {
-    Waits,
-    WasToldUnknown,
 }
 
 /// Whether the caller requested receipts.
@@ -111,14 +98,17 @@ enum Receipts {
 }
 
 struct Bundle {
-    ticket: Ticket,
+    sharing: Sharing,
+    /// The callers in the order of their operations, each with the count of those. A caller that has
+    /// abandoned its operations has no ticket.
+    callers: Vec<(Option<Ticket>, usize)>,
     operations: Vec<Blob>,
     outcomes: Vec<Option<Done>>,
-    deadline: Instant,
-    caller: Caller,
+    sent_at: Instant,
+    sent: Sent,
+    /// `None` once the callers have been told that the outcome is unknown.
+    deadline: Option<Instant>,
     receipts: Receipts,
-    /// `None` while the bundle waits for a session, or for room in the window.
-    sent: Option<Sent>,
     /// Replicas that refuse to queue the request, and why.
     refusals: Tally<Refusal>,
     /// Why the request was last refused without an outcome.
@@ -126,13 +116,14 @@ struct Bundle {
 }
 
 impl Bundle {
-    fn bytes(&self) -> u64 {
-        bytes(&self.operations)
+    fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.callers.iter().filter_map(|(ticket, _)| *ticket)
     }
-}
 
-fn bytes(operations: &[Blob]) -> u64 {
-    operations.iter().map(|operation| operation.len() as u64).sum()
+    /// An ordered read has a bundle to itself.
+    fn is_read(&self) -> bool {
+        matches!(self.callers[0], (Some(Ticket::Read(_)), _))
+    }
 }
 
 /// All bundles and ordered reads without an outcome.
@@ -143,16 +134,13 @@ pub(super) struct Requests {
     used: RequestNumber,
     bundles: BTreeMap<RequestNumber, Bundle>,
     open: BTreeMap<RequestNumber, Operation>,
-    /// The highest number that was sent. Bundles are sent in order.
-    sent_through: RequestNumber,
     /// Bundles refused for lack of room. They are signed again with a newer acknowledgement.
     without_room: BTreeSet<RequestNumber>,
     /// Bundles that must not be acknowledged before they have receipts.
     awaiting_receipts: BTreeSet<RequestNumber>,
     /// Executed bundles whose receipts were not requested from the replicas yet.
     executed: Vec<ExecutedBundle>,
-    waiting_operations: u64,
-    waiting_bytes: u64,
+    pub(super) queue: Queue,
     pub(super) delivery: Delivery,
     /// When the session began or last had a result. None if it must not be used again once it is
     /// idle.
@@ -172,12 +160,10 @@ impl Requests {
             used: RequestNumber(0),
             bundles: BTreeMap::new(),
             open: BTreeMap::new(),
-            sent_through: RequestNumber(0),
             without_room: BTreeSet::new(),
             awaiting_receipts: BTreeSet::new(),
             executed: Vec::new(),
-            waiting_operations: 0,
-            waiting_bytes: 0,
+            queue: Queue::default(),
             delivery: Delivery::new(config.committee, &config.parameters, config.settings),
             active_at: None,
             min_born: Seq::GENESIS,
@@ -189,14 +175,16 @@ impl Requests {
     /// Whether operations wait for a new session, because there is none or it is idle (CL-16).
     pub(super) fn needs_session(&self, now: Instant) -> bool {
         self.active_at.is_none_or(|active_at| now.since(active_at) >= MAX_IDLE)
-            && self.lowest_needed().is_some_and(|lowest| lowest > self.sent_through)
+            && self.lowest_needed().is_none()
+            && !self.queue.is_empty()
     }
 
     /// When a process that has had a session asks for the next `born` in advance. None while
     /// operations are open.
     pub(super) fn renewal_due(&self) -> Option<Instant> {
         let due = self.active_at.map_or(Instant(0), |active_at| active_at.plus(MAX_IDLE.halved()));
-        (self.min_born > Seq::GENESIS && self.lowest_needed().is_none()).then_some(due)
+        (self.min_born > Seq::GENESIS && self.lowest_needed().is_none() && self.queue.is_empty())
+            .then_some(due)
     }
 
     /// Signs further requests for this `born`, unless it is too low.
@@ -221,7 +209,7 @@ impl Requests {
         number: RequestNumber,
     ) -> Result<usize, Reject> {
         // Replicas report the same about numbers that this process has acknowledged itself.
-        if number.min(self.sent_through) <= self.acknowledged() {
+        if number.min(self.used) <= self.acknowledged() {
             return Err(Reject::Acknowledged);
         }
         self.expiries.insert(from);
@@ -236,8 +224,7 @@ impl Requests {
     ///
     /// They may have been executed, and another session would execute them again.
     pub(super) fn end_session(&mut self, out: &mut Output) {
-        let sent = self.bundles.range(..=self.sent_through);
-        for first in sent.map(|(first, _)| *first).collect::<Vec<_>>() {
+        for first in Vec::from_iter(self.bundles.keys().copied()) {
             self.decline(first, Refusal::Expired, out);
             self.remove(first);
         }
@@ -247,7 +234,7 @@ impl Requests {
 
     /// The number of reads that are being ordered.
     pub(super) fn reads(&self) -> usize {
-        self.bundles.values().filter(|bundle| matches!(bundle.ticket, Ticket::Read(_))).count()
+        self.bundles.values().filter(|bundle| bundle.is_read()).count() + self.queue.count_reads()
     }
 
     /// The number to acknowledge: all below the lowest one that is still needed. Replicas delete
@@ -284,75 +271,9 @@ impl Requests {
         Ok(())
     }
 
-    /// Checks that a bundle fits into the window or into the queue behind it.
-    pub(super) fn check_room(&self, operations: &[Blob]) -> Result<(), SubmitError> {
-        let count = operations.len() as u64;
-        let fits = self.waiting_operations == 0
-            && self.used.0 + count <= self.window_above(self.acknowledged()).0;
-        let waiting = self.waiting_operations + count;
-        let limit = MAX_WAITING_OPERATIONS;
-        if !fits && waiting > limit {
-            let oldest = self.lowest_needed().unwrap_or(self.used);
-            return Err(SubmitError::QueueFull { waiting: self.waiting_operations, limit, oldest });
-        }
-        let bytes = self.waiting_bytes + bytes(operations);
-        let limit = MAX_WAITING_BYTES;
-        if !fits && bytes > limit {
-            return Err(SubmitError::QueueTooLarge { bytes, limit });
-        }
-        Ok(())
-    }
-
-    /// Assigns numbers to a bundle and queues it. Without a given ticket, the numbers become its
-    /// ticket.
-    pub(super) fn enqueue(
-        &mut self,
-        operations: Vec<Blob>,
-        ticket: Option<Ticket>,
-        deadline: Instant,
-    ) -> Ticket {
-        let count = operations.len() as u64;
-        let first = RequestNumber(self.used.0 + 1);
-        let last = RequestNumber(self.used.0 + count);
-        self.used = last;
-        self.waiting_operations += count;
-        self.waiting_bytes += bytes(&operations);
-        for number in (first.0..=last.0).map(RequestNumber) {
-            let operation = Operation {
-                bundle: first,
-                digest: None,
-                reports: Tally::default(),
-                tentative: Tally::default(),
-            };
-            self.open.insert(number, operation);
-        }
-        let ticket = ticket.unwrap_or(Ticket::Submitted(first, last));
-        let bundle = Bundle {
-            ticket,
-            outcomes: vec![None; operations.len()],
-            operations,
-            deadline,
-            caller: Caller::Waits,
-            receipts: Receipts::NotRequested,
-            sent: None,
-            refusals: Tally::default(),
-            declined: None,
-        };
-        self.bundles.insert(first, bundle);
-        ticket
-    }
-
-    /// Requests receipts for the bundle queued last.
-    pub(super) fn request_receipts(&mut self) {
-        if let Some(mut bundle) = self.bundles.last_entry() {
-            bundle.get_mut().receipts = Receipts::Requested;
-            self.awaiting_receipts.insert(*bundle.key());
-        }
-    }
-
     /// Whether an operation has no outcome yet.
     pub(super) fn has_open(&self) -> bool {
-        !self.open.is_empty()
+        !self.open.is_empty() || !self.queue.is_empty()
     }
 
     /// Forgets all replies, and asks the members of a new epoch for them at once.
@@ -372,17 +293,14 @@ impl Requests {
         }
         for bundle in self.bundles.values_mut() {
             bundle.refusals = Tally::default();
-            if let Some(sent) = &mut bundle.sent {
-                sent.begin_epoch(now);
-            }
+            bundle.sent.begin_epoch(now);
         }
     }
 
     /// Makes all sent requests due for a retry.
     pub(super) fn retry_now(&mut self, now: Instant) {
-        let sent = self.bundles.values_mut().filter_map(|bundle| bundle.sent.as_mut());
-        for sent in sent {
-            sent.retry_at = now;
+        for bundle in self.bundles.values_mut() {
+            bundle.sent.retry_at = now;
         }
     }
 
@@ -413,8 +331,7 @@ impl Requests {
     fn make_room(&mut self) {
         let is_full = |first: &RequestNumber| {
             self.bundles.get(first).is_some_and(|bundle| {
-                let acknowledged = bundle.sent.as_ref().map(|sent| sent.request.body.acknowledged);
-                acknowledged.and_then(RequestNumber::next) == Some(*first)
+                bundle.sent.request.body.acknowledged.next() == Some(*first)
                     && bundle.outcomes.iter().any(Option::is_some)
             })
         };
@@ -429,40 +346,72 @@ impl Requests {
         self.make_room();
         let acknowledged = self.acknowledged();
         let end = self.window_above(acknowledged);
-        let open = self.bundles.values_mut().filter_map(|bundle| bundle.sent.as_mut());
+        let open = self.bundles.values_mut().map(|bundle| &mut bundle.sent);
         self.delivery.follow_primary(now, primary, open, out);
-        for (first, bundle) in self.bundles.range_mut(self.sent_through..) {
-            if bundle.sent.is_some() {
-                continue;
-            }
-            let count = bundle.operations.len() as u64;
-            let last = first.0 + (count - 1);
 
-            // Replicas would reject it. Later bundles wait too, so that numbers are sent in order.
-            if last > end.0 {
-                break;
-            }
-            let request = sign(&self.author, *first, acknowledged, &bundle.operations);
-            let open = self.open.range_mut(*first..).map(|(_, open)| open);
-            for (open, digest) in open.zip(request.body.digests()) {
-                open.digest = Some(digest);
-            }
-            let bytes = bundle.bytes();
-            bundle.sent = Some(self.delivery.send(now, request, out));
-            self.waiting_operations -= count;
-            self.waiting_bytes -= bytes;
-            self.sent_through = RequestNumber(last);
+        // Replicas would reject a request that ends beyond the window.
+        while let room = end.0.saturating_sub(self.used.0)
+            && let Some((sharing, submissions)) =
+                self.queue.take_bundle(now, room, &self.config.parameters)
+        {
+            self.send(now, sharing, submissions, out);
         }
         self.resend_without_room(now, acknowledged, out);
+    }
+
+    /// Gives the next numbers to the operations of a bundle, and sends them.
+    fn send(
+        &mut self,
+        now: Instant,
+        sharing: Sharing,
+        submissions: Vec<Submission>,
+        out: &mut Output,
+    ) {
+        let Submission { wants_receipts, deadline, .. } = submissions[0];
+        let caller =
+            |submission: &Submission| (Some(submission.ticket), submission.operations.len());
+        let callers = submissions.iter().map(caller).collect();
+        let operations =
+            Vec::from_iter(submissions.into_iter().flat_map(|submission| submission.operations));
+
+        let first = RequestNumber(self.used.0 + 1);
+        let request = sign(&self.author, first, self.acknowledged(), &operations);
+        for digest in request.body.digests() {
+            self.used.0 += 1;
+            let operation = Operation {
+                bundle: first,
+                digest,
+                reports: Tally::default(),
+                tentative: Tally::default(),
+            };
+            self.open.insert(self.used, operation);
+        }
+        if wants_receipts {
+            self.awaiting_receipts.insert(first);
+        }
+        // The callers of a shared bundle have one deadline, which must not be too early for any.
+        let is_alone = sharing == Sharing::Alone;
+        let deadline = if is_alone { deadline } else { now.plus(self.config.settings.timeout) };
+        let bundle = Bundle {
+            sharing,
+            callers,
+            outcomes: vec![None; operations.len()],
+            operations,
+            sent_at: now,
+            sent: self.delivery.send(now, request, out),
+            deadline: Some(deadline),
+            receipts: if wants_receipts { Receipts::Requested } else { Receipts::NotRequested },
+            refusals: Tally::default(),
+            declined: None,
+        };
+        self.bundles.insert(first, bundle);
     }
 
     /// Records the latency of a bundle, at its first outcome.
     fn record_latency(&mut self, now: Instant, first: RequestNumber) {
         let bundle = self.bundles.get(&first);
-        if let Some(bundle) = bundle.filter(|bundle| bundle.outcomes.iter().all(Option::is_none))
-            && let Some(sent) = &bundle.sent
-        {
-            self.delivery.on_outcome(now, sent);
+        if let Some(bundle) = bundle.filter(|bundle| bundle.outcomes.iter().all(Option::is_none)) {
+            self.delivery.on_outcome(now, &bundle.sent);
         }
     }
 
@@ -472,7 +421,7 @@ impl Requests {
         let Requests { author, bundles, without_room, delivery, .. } = self;
         without_room.retain(|first| {
             let Some(bundle) = bundles.get_mut(first) else { return false };
-            let Some(sent) = &mut bundle.sent else { return false };
+            let sent = &mut bundle.sent;
             if sent.request.body.acknowledged >= acknowledged {
                 return true;
             }
@@ -518,7 +467,7 @@ impl Requests {
 
         // The digest covers the session and the key. So a reply for the same number of another
         // process, or of an earlier session, cannot pass for ours.
-        if operation.digest != Some(reply.operation) {
+        if operation.digest != reply.operation {
             return Err(Reject::WrongDigest);
         }
         let outcome = match &reply.outcome {
@@ -589,7 +538,7 @@ impl Requests {
             return Err(Reject::Unrequested);
         }
         let operation = self.open.get_mut(&reply.number).expect("an expected number is open");
-        if operation.digest != Some(reply.operation) {
+        if operation.digest != reply.operation {
             return Err(Reject::WrongDigest);
         }
         let result = match &reply.outcome {
@@ -629,7 +578,7 @@ impl Requests {
         let ReplyOutcome::Executed(result) = reply.outcome else {
             unreachable!("the caller has the digest of the result");
         };
-        self.settle(reply.number, Done { seq: reply.seq, result }, out);
+        self.settle(now, reply.number, Done { seq: reply.seq, result }, out);
     }
 
     /// Handles the message that a replica does not queue a request.
@@ -646,7 +595,7 @@ impl Requests {
         let (first, bundle) =
             self.bundles.range_mut(..=number).next_back().ok_or(Reject::Unrequested)?;
         let is_within = number.0 - first.0 < bundle.operations.len() as u64;
-        if !is_within || bundle.sent.is_none() {
+        if !is_within {
             return Err(Reject::Unrequested);
         }
         if bundle.refusals.of(from) == Some(&refusal) {
@@ -667,7 +616,7 @@ impl Requests {
     }
 
     /// Records the result of an operation, and ends its bundle if it was the last one.
-    fn settle(&mut self, number: RequestNumber, done: Done, out: &mut Output) {
+    fn settle(&mut self, now: Instant, number: RequestNumber, done: Done, out: &mut Output) {
         let operation = self.open.remove(&number).expect("only open operations are settled");
         let first = operation.bundle;
         let bundle = self.bundles.get_mut(&first).expect("open operations have a bundle");
@@ -675,68 +624,94 @@ impl Requests {
         let earlier = bundle.outcomes[index].replace(done);
         assert!(earlier.is_none(), "an operation gets one outcome");
         if bundle.outcomes.iter().all(Option::is_some) {
-            let mut bundle = self.remove(first).expect("the bundle was found above");
-            let done = std::mem::take(&mut bundle.outcomes).into_iter().flatten().collect();
-            self.on_done(first, bundle, done, out);
+            let bundle = self.remove(first).expect("the bundle was found above");
+            let latency = now.since(bundle.sent_at);
+            self.queue.on_executed(bundle.sharing, now, latency, bundle.callers.len());
+            self.on_done(first, bundle, out);
         }
     }
 
-    /// Reports an executed bundle or read, or requests its receipts first.
-    fn on_done(&mut self, first: RequestNumber, bundle: Bundle, done: Vec<Done>, out: &mut Output) {
-        let Bundle { ticket, deadline, sent, receipts, .. } = bundle;
-        match receipts {
-            Receipts::NotRequested if matches!(ticket, Ticket::Read(_)) => {
-                for Done { seq, result } in done {
-                    let how = ReadSource::Ordered { seq };
-                    out.report(ticket, TicketOutcome::Read(ReadResponse { result, how }));
+    /// Gives each caller of an executed bundle its own results, or requests their receipts first.
+    fn on_done(&mut self, first: RequestNumber, bundle: Bundle, out: &mut Output) {
+        let mut results = bundle.outcomes.into_iter().flatten();
+        for (ticket, count) in bundle.callers {
+            let mut done = Vec::from_iter(results.by_ref().take(count));
+            let Some(ticket) = ticket else { continue };
+            let outcome = match bundle.receipts {
+                Receipts::NotRequested if matches!(ticket, Ticket::Read(_)) => {
+                    let Done { seq, result } = done.pop().expect("a read is one operation");
+                    TicketOutcome::Read(ReadResponse { result, how: ReadSource::Ordered { seq } })
                 }
-            }
-            Receipts::NotRequested => out.report(ticket, TicketOutcome::Done(done)),
-            Receipts::Failed(failure) => {
-                out.report(ticket, TicketOutcome::Receipted { done, receipts: Err(failure) });
-            }
-            Receipts::Requested => {
-                let request = sent.expect("replies to unsent requests are rejected").request;
-                self.awaiting_receipts.insert(first);
-                self.executed.push(ExecutedBundle { ticket, request, done, deadline });
-            }
+                Receipts::NotRequested => TicketOutcome::Done(done),
+                Receipts::Failed(failure) => {
+                    TicketOutcome::Receipted { done, receipts: Err(failure) }
+                }
+                Receipts::Requested => {
+                    let deadline = bundle.deadline.expect("the receipts end with the wait");
+                    let request = bundle.sent.request;
+                    self.awaiting_receipts.insert(first);
+                    self.executed.push(ExecutedBundle { ticket, request, done, deadline });
+                    return;
+                }
+            };
+            out.report(ticket, outcome);
         }
     }
 
-    /// Reports to the caller that a bundle has no outcome, at the deadline or after a refusal.
+    /// Reports to the callers that a bundle has no outcome, at the deadline or after a refusal.
     fn stop_waiting(&mut self, first: RequestNumber, out: &mut Output) {
         let Some(bundle) = self.bundles.get_mut(&first) else { return };
-        if bundle.caller == Caller::WasToldUnknown {
+        if bundle.deadline.take().is_none() {
             return;
         }
-        let ticket = bundle.ticket;
         let declined = bundle.declined;
-        match ticket {
-            // A signed request cannot be taken back: any replica may still get it executed.
-            Ticket::Submitted(..) if bundle.sent.is_some() => {
-                bundle.caller = Caller::WasToldUnknown;
-                self.give_up_receipts(first, ReceiptFailure::TooLate);
-                out.report(ticket, TicketOutcome::Unknown { declined });
-            }
-            Ticket::Submitted(..) => {
-                self.remove(first);
-                out.report(ticket, TicketOutcome::NotSent);
-            }
-            // A read has no effect, so its outcome does not matter any more.
-            Ticket::Read(_) => {
-                self.remove(first);
-                let failure = declined.map_or(ReadFailure::TimedOut, ReadFailure::Declined);
-                out.report(ticket, TicketOutcome::ReadFailure(failure));
-            }
+        for ticket in bundle.tickets() {
+            let outcome = match ticket {
+                // A signed request cannot be taken back: any replica may still get it executed.
+                Ticket::Submitted(_) => TicketOutcome::Unknown { declined },
+                Ticket::Read(_) => TicketOutcome::ReadFailure(
+                    declined.map_or(ReadFailure::TimedOut, ReadFailure::Declined),
+                ),
+            };
+            out.report(ticket, outcome);
         }
+        // A read has no effect, so its outcome does not matter any more.
+        if bundle.is_read() {
+            self.remove(first);
+        }
+        self.give_up_receipts(first, ReceiptFailure::TooLate);
     }
 
-    /// Gives up a bundle, so that its numbers can be acknowledged. False if it is not open.
+    /// Gives up a caller's operations. False if they are not open. The numbers of a bundle can be
+    /// acknowledged once all its callers have given up.
     pub(super) fn abandon(&mut self, ticket: Ticket) -> bool {
-        let found = self.bundles.iter().find(|(_, bundle)| bundle.ticket == ticket);
-        let Some((&first, _)) = found else { return false };
-        self.remove(first);
-        true
+        for (&first, bundle) in &mut self.bundles {
+            let mut callers = bundle.callers.iter_mut();
+            let Some((own, _)) = callers.find(|(other, _)| *other == Some(ticket)) else {
+                continue;
+            };
+            *own = None;
+            if bundle.tickets().next().is_none() {
+                self.remove(first);
+            }
+            return true;
+        }
+        !self.queue.remove(|submission| submission.ticket == ticket).is_empty()
+    }
+
+    /// The numbers of the open request with a caller's operations, and the first of that caller's.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn numbers_of(
+        &self,
+        ticket: Ticket,
+    ) -> Option<(std::ops::RangeInclusive<u64>, u64)> {
+        let (first, bundle) = self
+            .bundles
+            .iter()
+            .find(|(_, bundle)| bundle.tickets().any(|other| other == ticket))?;
+        let earlier = bundle.callers.iter().take_while(|(other, _)| *other != Some(ticket));
+        let offset: usize = earlier.map(|(_, count)| count).sum();
+        Some((first.0..=first.0 + bundle.operations.len() as u64 - 1, first.0 + offset as u64))
     }
 
     fn remove(&mut self, first: RequestNumber) -> Option<Bundle> {
@@ -747,10 +722,7 @@ impl Requests {
         for number in (first.0..=last).map(RequestNumber) {
             self.open.remove(&number);
         }
-        if bundle.sent.is_none() {
-            self.waiting_operations -= bundle.operations.len() as u64;
-            self.waiting_bytes -= bundle.bytes();
-        }
+        self.queue.on_ended(bundle.sharing);
         Some(bundle)
     }
 
@@ -764,7 +736,7 @@ impl Requests {
         waiting: &[RequestNumber],
         out: &mut Output,
     ) {
-        for sent in self.bundles.values_mut().filter_map(|bundle| bundle.sent.as_mut()) {
+        for sent in self.bundles.values_mut().map(|bundle| &mut bundle.sent) {
             let numbers = sent.request.body.numbers();
             let mut open =
                 self.open.range(RequestNumber(*numbers.start())..=RequestNumber(*numbers.end()));
@@ -778,28 +750,30 @@ impl Requests {
 
     /// Retries due requests, and ends the wait of callers at their deadline.
     pub(super) fn on_tick(&mut self, now: Instant, out: &mut Output) {
-        let open = self
-            .bundles
-            .values_mut()
-            .filter_map(|bundle| Some((bundle.sent.as_mut()?, bundle.caller == Caller::Waits)));
+        let open =
+            self.bundles.values_mut().map(|bundle| (&mut bundle.sent, bundle.deadline.is_some()));
         self.delivery.retry(now, self.author.session, open, out);
-        let late: Vec<RequestNumber> = self
-            .bundles
-            .iter()
-            .filter(|(_, bundle)| bundle.caller == Caller::Waits && bundle.deadline <= now)
-            .map(|(first, _)| *first)
-            .collect();
-        for first in late {
+        let is_late = |deadline: Option<Instant>| deadline.is_some_and(|deadline| deadline <= now);
+        let late = self.bundles.iter().filter(|(_, bundle)| is_late(bundle.deadline));
+        for first in Vec::from_iter(late.map(|(first, _)| *first)) {
             self.stop_waiting(first, out);
+        }
+        if is_late(self.queue.first_deadline()) {
+            for ticket in self.queue.remove(|submission| submission.deadline <= now) {
+                let outcome = match ticket {
+                    Ticket::Submitted(_) => TicketOutcome::NotSent,
+                    Ticket::Read(_) => TicketOutcome::ReadFailure(ReadFailure::TimedOut),
+                };
+                out.report(ticket, outcome);
+            }
         }
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let next = |bundle: &Bundle| {
-            let deadline = (bundle.caller == Caller::Waits).then_some(bundle.deadline);
-            deadline.into_iter().chain(bundle.sent.as_ref().map(|sent| sent.retry_at)).min()
-        };
-        self.bundles.values().filter_map(next).min()
+    pub(super) fn next_deadline(&self, may_send: bool) -> Option<Instant> {
+        let of_bundles =
+            self.bundles.values().flat_map(|bundle| [bundle.deadline, Some(bundle.sent.retry_at)]);
+        let of_queue = [self.queue.first_deadline(), self.queue.next_due().filter(|_| may_send)];
+        of_bundles.chain(of_queue).flatten().min()
     }
 }
 
@@ -826,22 +800,17 @@ mod invariants {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Requests {
                 counted: bundles, open, without_room, awaiting_receipts, executed, expiries;
-                nested: delivery, accepted;
+                nested: queue, delivery, accepted;
                 single: author;
-                fixed: config, used, sent_through, waiting_operations, waiting_bytes, active_at,
-                    min_born;
+                fixed: config, used, active_at, min_born;
             });
             inspection.is_current("the committee for requests", config.committee);
-            let mut sent = bundles.values().filter_map(|bundle| bundle.sent.as_ref());
+            let mut sent = bundles.values().map(|bundle| &bundle.sent);
             let are_current = sent.all(|sent| sent.request.body.session == self.author.session);
             inspection.holds("each sent request belongs to the current session", are_current);
 
             let window = inspection.scale.client_window;
-            inspection.at_most(
-                "open operations",
-                open.len(),
-                window + MAX_WAITING_OPERATIONS as usize,
-            );
+            inspection.at_most("open operations", open.len(), window);
             inspection.at_most(
                 "bundles that await receipts",
                 awaiting_receipts.len() + executed.len(),
@@ -862,29 +831,19 @@ mod invariants {
             );
             let are_open = without_room.iter().all(|first| bundles.contains_key(first));
             inspection.holds("only open bundles lack room", are_open);
-            let unsent = bundles.values().filter(|bundle| bundle.sent.is_none());
-            let operations = unsent.clone().map(|bundle| bundle.operations.len() as u64).sum();
-            inspection.recounted(
-                "the number of queued operations",
-                *waiting_operations,
-                operations,
-            );
-            inspection.recounted(
-                "the queued bytes",
-                *waiting_bytes,
-                unsent.map(Bundle::bytes).sum(),
-            );
         }
     }
 
     impl Invariants for Bundle {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Bundle {
-                counted: operations, outcomes;
+                counted: callers, operations, outcomes;
                 nested: sent, refusals;
-                fixed: ticket, deadline, caller, receipts, declined;
+                fixed: sharing, sent_at, deadline, receipts, declined;
             });
             inspection.recounted("the number of outcomes", outcomes.len(), operations.len());
+            let shares = callers.iter().map(|(_, count)| count).sum();
+            inspection.recounted("the operations of all callers", shares, operations.len());
         }
     }
 

@@ -5,6 +5,7 @@ use super::confirmation::Confirmation;
 use super::epochs::Epochs;
 use super::outcome::{Recipient, SubmitError, Ticket, TicketOutcome};
 use super::output::Output;
+use super::queue::{Sharing, Submission};
 use super::reads::{MAX_READS, Query, Reads};
 use super::receipt_collection::ReceiptCollector;
 use super::requests::{Author, Config, Requests};
@@ -14,10 +15,11 @@ use super::watches::{WatchId, WatchProgress, Watches};
 use super::wrong_answers::WrongAnswers;
 use quorate_core::crypto::{Scheme, Signer};
 use quorate_core::types::{
-    ClientId, Committee, Epoch, Instant, ProcessId, ReplicaId, RequestNumber, SessionId, View,
+    ClientId, Committee, Epoch, Instant, ProcessId, ReplicaId, RequestNumber, SessionId, Span, View,
 };
 use quorate_core::wire::Blob;
 use quorate_message as message;
+use quorate_message::batch::Lane;
 use quorate_message::stream::Page;
 use quorate_message::transport::{MAX_OFFERED, SMALL_BYTES};
 use quorate_message::{
@@ -31,6 +33,9 @@ use std::sync::Arc;
 
 /// Maximum outcomes that the caller has not taken. Above it, the session accepts no requests.
 pub const MAX_OUTCOMES: usize = 8_192;
+
+/// How long the operations of a caller that has gone stay in the queue.
+const MAX_UNWANTED: Span = Span::seconds(1);
 
 /// Maximum answers of one replica that wait for a confirmation.
 const MAX_UNCONFIRMED: usize = 512;
@@ -111,6 +116,8 @@ pub struct Session<S> {
     birth: BirthQuery,
     /// Whether it asks for `born` in advance.
     stays_ready: bool,
+    /// How many tickets were given for submitted operations.
+    submissions: u64,
     pub(super) views: Views,
     pub(super) requests: Requests,
     pub(super) reads: Reads,
@@ -140,6 +147,7 @@ impl<S: Scheme> Session<S> {
             epochs: Epochs::new(ActiveEpoch::first(genesis), scheme, settings.retry_interval),
             birth: BirthQuery::new(nonce, settings),
             stays_ready: false,
+            submissions: 0,
             views: Views::default(),
             requests: Requests::new(author, config),
             reads: Reads::new(committee, settings, nonce, parameters.max_extension(committee)),
@@ -192,14 +200,53 @@ impl<S: Scheme> Session<S> {
         self.views.primary(self.committee)
     }
 
-    /// Submits a bundle: operations that are executed in order, under one signature.
-    pub fn submit(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Ticket, SubmitError> {
-        let ticket = self.enqueue(now, operations)?;
-        self.advance(now);
+    /// Queues operations that are executed in order, under one signature. They may share their
+    /// request with those of other callers. Call [`Session::send_due`] after the last submission
+    /// that is at hand.
+    ///
+    /// If they are still unsent at `deadline`, their outcome is [`TicketOutcome::NotSent`].
+    pub fn submit_shared(
+        &mut self,
+        now: Instant,
+        operations: Vec<Blob>,
+        deadline: Instant,
+    ) -> Result<Ticket, SubmitError> {
+        let sharing = Sharing::InLane(Lane::of(&operations));
+        let submission = self.admit(now, operations, sharing)?;
+        let ticket = submission.ticket;
+        self.requests.queue.push(sharing, Submission { deadline, ..submission });
         Ok(ticket)
     }
 
-    /// Submits a bundle, and requests a receipt for each operation (CL-11).
+    /// Whether [`Session::submit_shared`] has room for more operations of this lane.
+    pub fn has_room(&self, lane: Lane) -> bool {
+        self.requests.queue.check_room(Sharing::InLane(lane)).is_ok()
+    }
+
+    /// Sends the queued operations that need not wait any longer.
+    pub fn send_due(&mut self, now: Instant) {
+        self.advance(now);
+    }
+
+    /// Removes the queued operations of callers that have gone, such as in an outage, and returns
+    /// their tickets. Recent ones are still sent, as when a process exits right after a write.
+    pub fn discard_unsent(
+        &mut self,
+        now: Instant,
+        has_gone: impl Fn(Ticket) -> bool,
+    ) -> Vec<Ticket> {
+        self.requests.queue.remove(|waiting| {
+            waiting.submitted.plus(MAX_UNWANTED) <= now && has_gone(waiting.ticket)
+        })
+    }
+
+    /// Submits operations in a request of their own, which waits for no other caller.
+    pub fn submit(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Ticket, SubmitError> {
+        let submission = self.admit(now, operations, Sharing::Alone)?;
+        Ok(self.send_alone(now, submission))
+    }
+
+    /// Like [`Session::submit`], and requests a receipt for each operation (CL-11).
     ///
     /// If the bundle is executed, its outcome is [`TicketOutcome::Receipted`]. It comes when the
     /// receipts are complete, or at the deadline without them.
@@ -208,18 +255,36 @@ impl<S: Scheme> Session<S> {
         now: Instant,
         operations: Vec<Blob>,
     ) -> Result<Ticket, SubmitError> {
-        let ticket = self.enqueue(now, operations)?;
-        self.requests.request_receipts();
-        self.advance(now);
-        Ok(ticket)
+        let submission = self.admit(now, operations, Sharing::Alone)?;
+        Ok(self.send_alone(now, Submission { wants_receipts: true, ..submission }))
     }
 
-    fn enqueue(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Ticket, SubmitError> {
+    fn admit(
+        &mut self,
+        now: Instant,
+        operations: Vec<Blob>,
+        sharing: Sharing,
+    ) -> Result<Submission, SubmitError> {
         self.requests.check_limits(&operations)?;
         self.check_outcomes_taken()?;
-        self.requests.check_room(&operations)?;
+        self.requests.queue.check_room(sharing)?;
+        self.submissions += 1;
+        let ticket = Ticket::Submitted(self.submissions);
         let deadline = now.plus(self.settings.timeout);
-        Ok(self.requests.enqueue(operations, None, deadline))
+        Ok(Submission { ticket, operations, wants_receipts: false, submitted: now, deadline })
+    }
+
+    fn send_alone(&mut self, now: Instant, submission: Submission) -> Ticket {
+        let ticket = submission.ticket;
+        self.requests.queue.push(Sharing::Alone, submission);
+        self.advance(now);
+        ticket
+    }
+
+    /// The numbers of the open request with a ticket's operations, and the first of its own.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn numbers_of(&self, ticket: Ticket) -> Option<(std::ops::RangeInclusive<u64>, u64)> {
+        self.requests.numbers_of(ticket)
     }
 
     /// Starts a quorum read (RD-2). If the replicas do not agree in time, the read is ordered.
@@ -279,14 +344,15 @@ impl<S: Scheme> Session<S> {
         }
     }
 
-    /// Gives up a read or a bundle: its outcome is not reported, and its numbers can be
-    /// acknowledged. Returns false if the bundle is not open.
+    /// Gives up a read or a caller's operations, so that their outcome is not reported. Their numbers
+    /// can be acknowledged once nobody else waits for the same bundle. Returns false if they are not
+    /// open.
     ///
     /// Once [`Session::acknowledged`] has passed its numbers and a later request was executed,
     /// the bundle was executed before that request or never will be.
     pub fn abandon(&mut self, now: Instant, ticket: Ticket) -> bool {
         let was_open = match ticket {
-            Ticket::Submitted(..) => self.requests.abandon(ticket) || self.receipts.abandon(ticket),
+            Ticket::Submitted(_) => self.requests.abandon(ticket) || self.receipts.abandon(ticket),
             Ticket::Read(number) => self.reads.abandon(number),
         };
         self.advance(now);
@@ -514,7 +580,7 @@ impl<S: Scheme> Session<S> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let confirmation = self.confirmation.due().filter(|_| self.is_busy());
         let deadlines = [
-            self.requests.next_deadline(),
+            self.requests.next_deadline(self.birth.due().is_none()),
             self.reads.next_deadline(),
             self.watches.next_deadline(),
             self.receipts.next_deadline(),
@@ -647,7 +713,14 @@ impl<S: Scheme> Session<S> {
             self.requests.release(first);
         }
         for read in self.reads.take_to_order() {
-            self.requests.enqueue(vec![read.operation], Some(read.ticket), read.deadline);
+            let submission = Submission {
+                ticket: read.ticket,
+                operations: vec![read.operation],
+                wants_receipts: false,
+                submitted: now,
+                deadline: read.deadline,
+            };
+            self.requests.queue.push(Sharing::Alone, submission);
         }
         if self.requests.needs_session(now) || self.renewal_due().is_some_and(|due| due <= now) {
             self.birth.ask_if_due(now, &mut self.out);
@@ -671,7 +744,7 @@ mod invariants {
                 counted: unconfirmed;
                 nested: confirmation, epochs, birth, views, requests, reads, watches, receipts,
                     out;
-                fixed: client, committee, settings, stays_ready;
+                fixed: client, committee, settings, stays_ready, submissions;
             });
             inspection.is_current("the session's committee", *committee);
             inspection.only_members("senders of unconfirmed answers", unconfirmed.keys());

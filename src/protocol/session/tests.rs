@@ -4,6 +4,7 @@ mod delivery;
 mod epochs;
 mod numbers;
 mod ordered;
+mod queue;
 mod random;
 mod reads;
 mod receipts;
@@ -220,8 +221,4 @@ fn expired(number: u64) -> ToClient {
 
 fn done(seq: u64, result: &str) -> Done {
     Done { seq: Seq(seq), result: result.into() }
-}
-
-fn submitted(first: u64, last: u64) -> Ticket {
-    Ticket::Submitted(RequestNumber(first), RequestNumber(last))
 }

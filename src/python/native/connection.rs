@@ -11,7 +11,6 @@ use pyo3::prelude::*;
 use quorate_client::internal::{RawReceipted, await_late_answers};
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_core::sync::Mutex;
-use quorate_kv::KvOperation;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -93,8 +92,8 @@ impl Connection {
     /// Returns the revision, the outcome, and the receipt if one was wanted and has arrived.
     fn execute(&self, operation: &Operation, wants_receipt: bool) -> PyResult<Call> {
         let operation = operation.0.clone();
-        let is_read = operation.is_read() || matches!(operation, KvOperation::History(_));
-        let failure = if is_read { Failure::of_read } else { Failure::of_write };
+        let may_write = operation.may_write();
+        let failure = if may_write { Failure::of_write } else { Failure::of_read };
         self.call(|shared| async move {
             let (result, receipt) = if wants_receipt {
                 let RawReceipted { result, receipt } =
@@ -109,7 +108,7 @@ impl Connection {
             })?;
             let writers = match shared.client.writers(&writers_in(&outcome)).await {
                 Ok(writers) => writers,
-                Err(error) if is_read => return Err(Failure::of_read(error)),
+                Err(error) if !may_write => return Err(Failure::of_read(error)),
                 // A write cannot be repeated, so its result and receipt matter more than the names.
                 Err(_) => shared.client.known_writers(),
             };

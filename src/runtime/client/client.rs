@@ -6,7 +6,7 @@ use super::error::Error;
 use super::health;
 use super::lease::{self, OpenLeases};
 use super::subscriptions::Subscription;
-use super::task::{Command, Submission};
+use super::task::{Command, Waiting};
 use super::writers::Writers;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Instant, Span};
@@ -35,7 +35,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub struct Client {
     pub(super) id: ClientId,
     pub(super) commands: mpsc::Sender<Command>,
-    pub(super) data: mpsc::Sender<Submission>,
+    pub(super) data: mpsc::Sender<Waiting>,
     pub(super) began: tokio::time::Instant,
     pub(super) timeout: Duration,
     /// The service with which a `Ledger` re-executes the cluster's batches in order to verify them.
@@ -113,8 +113,10 @@ impl Client {
     }
 
     async fn call<T>(&self, call: impl FnOnce(ReplyTo<T>) -> Call) -> Result<T, Error> {
-        self.send(&self.commands, |deadline, reply| Command::Call { call: call(reply), deadline })
-            .await
+        self.send(&self.commands, |deadline, reply| {
+            Command::Call(Waiting { call: call(reply), deadline })
+        })
+        .await
     }
 
     async fn send<M, T>(
@@ -139,15 +141,11 @@ impl Client {
     /// has no room to store all their results, it may execute only the first ones and refuse the
     /// rest for now (CL-7).
     pub async fn submit(&self, operations: Vec<Blob>) -> Result<Vec<Done>, Error> {
-        let lane = Lane::of(&operations);
-        let submission = |deadline, reply| Submission { operations, deadline, reply };
-        match lane {
-            Lane::Data => self.send(&self.data, submission).await,
-            Lane::Control => {
-                let command = |deadline, reply| Command::Submit(submission(deadline, reply));
-                self.send(&self.commands, command).await
-            }
+        if Lane::of(&operations) == Lane::Control {
+            return self.call(|reply| Call::Submit(operations, reply)).await;
         }
+        let waiting = |deadline, reply| Waiting { call: Call::Submit(operations, reply), deadline };
+        self.send(&self.data, waiting).await
     }
 
     /// Executes one operation.

@@ -76,7 +76,6 @@
 
 mod abuse;
 mod builder;
-mod bundling;
 mod callers;
 mod client;
 mod config;
@@ -93,7 +92,6 @@ mod lease;
 mod ledger;
 #[cfg(feature = "metrics")]
 mod metrics;
-mod pacing;
 mod raw;
 mod request_watch;
 mod results;

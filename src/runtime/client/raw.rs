@@ -275,8 +275,7 @@ impl KeyValueClient {
 
 /// An operation that changes nothing has no outcome that could be unknown.
 fn failure_of(operation: &KvOperation, error: Error) -> Error {
-    let is_harmless = operation.is_read() || matches!(operation, KvOperation::History(_));
-    if is_harmless { error.of_read() } else { error }
+    if operation.may_write() { error } else { error.of_read() }
 }
 
 /// The revision and the outcome in a result.

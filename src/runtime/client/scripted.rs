@@ -4,7 +4,7 @@
 //! any request fail in any way, without sockets and with a paused clock.
 
 use crate::callers::{Call, ReplyTo};
-use crate::task::{Command, Submission};
+use crate::task::{Command, Waiting};
 use crate::{Client, Error};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Seq};
@@ -35,7 +35,7 @@ pub type Answer = Box<dyn FnOnce(Result<Blob, Error>) + Send>;
 /// The test's end of a scripted client.
 pub struct Script {
     commands: mpsc::Receiver<Command>,
-    data: mpsc::Receiver<Submission>,
+    data: mpsc::Receiver<Waiting>,
 }
 
 impl Script {
@@ -68,7 +68,7 @@ impl Script {
             let command = tokio::select! {
                 biased;
                 command = self.commands.recv() => command?,
-                submission = self.data.recv() => Command::Submit(submission?),
+                waiting = self.data.recv() => Command::Call(waiting?),
             };
             let Command::EpochProofs(reply) = command else { break command };
             let _ = reply.send(Vec::new());
@@ -76,18 +76,20 @@ impl Script {
 
         let done = |result| vec![Done { seq: Seq(1), result }];
         Some(match command {
-            Command::Submit(Submission { operations, reply, .. }) => {
+            Command::Call(Waiting { call: Call::Submit(operations, reply), .. }) => {
                 (order(operations), answer(reply, done))
             }
-            Command::Call { call: Call::SubmitWithReceipts(operations, reply), .. } => {
+            Command::Call(Waiting {
+                call: Call::SubmitWithReceipts(operations, reply), ..
+            }) => {
                 let without_receipt = move |result| (done(result), Err(ReceiptFailure::TooLate));
                 (order(operations), answer(reply, without_receipt))
             }
-            Command::Call { call: Call::Read(_, query, reply), .. } => {
+            Command::Call(Waiting { call: Call::Read(_, query, reply), .. }) => {
                 let how = ReadSource::Quorum { changed: Seq(1) };
                 (Asked::Read(query), answer(reply, |result| ReadResponse { result, how }))
             }
-            Command::Call { call: Call::ReadEach(_, query, reply), .. } => {
+            Command::Call(Waiting { call: Call::ReadEach(_, query, reply), .. }) => {
                 (Asked::Read(query), answer(reply, ReplicaResponses::unanimous))
             }
             Command::Watch(subscription, reply) => {

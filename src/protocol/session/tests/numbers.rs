@@ -28,7 +28,7 @@ fn rejects_submissions_above_limits() {
     );
     assert_eq!(
         client.submit(&[&large[1..], &large[1..]]),
-        submitted(1, 2),
+        Ticket::Submitted(1),
         "the bundle is as large as allowed"
     );
 }
@@ -64,30 +64,19 @@ fn later_request_does_not_overtake_waiting_one() {
 }
 
 #[test]
-fn full_queue_error_names_oldest_open_number() {
+fn full_queue_refuses_submissions_until_a_bundle_has_left_it() {
     let mut client = TestClient::new();
     fill(&mut client);
     for _ in 0..MAX_WAITING_OPERATIONS / BUNDLE {
         client.submit(&["b"; 4]);
     }
     let full = SubmitError::QueueFull {
-        waiting: MAX_WAITING_OPERATIONS,
-        limit: MAX_WAITING_OPERATIONS,
-        oldest: RequestNumber(1),
+        operations: MAX_WAITING_OPERATIONS,
+        bytes: MAX_WAITING_OPERATIONS,
     };
     assert_eq!(client.try_submit(&["c"]), Err(full));
     client.deliver_replies(0..3, &executed(1, 1, "a", ""));
-    assert_eq!(
-        client
-            .try_submit(&["c"])
-            .expect_err("room for one operation is not enough for a waiting bundle"),
-        {
-            let oldest = RequestNumber(2);
-            let waiting = MAX_WAITING_OPERATIONS;
-            let limit = MAX_WAITING_OPERATIONS;
-            SubmitError::QueueFull { waiting, limit, oldest }
-        }
-    );
+    assert_eq!(client.try_submit(&["c"]), Err(full), "one number is not enough for a bundle");
     for number in 2..=4 {
         client.deliver_replies(0..3, &executed(number, 1, "a", ""));
     }
@@ -108,8 +97,8 @@ fn request_that_never_fit_the_window_is_reported_as_not_sent() {
     }
     assert_eq!(
         client.session.acknowledged(),
-        RequestNumber(WINDOW + 1),
-        "the unsent number is skipped"
+        RequestNumber(WINDOW),
+        "the unsent request has taken no number"
     );
     assert!(client.requests().iter().all(|(_, request)| request.first.0 <= WINDOW));
 }
@@ -249,7 +238,7 @@ fn expiry_ends_sent_operations_and_the_others_use_a_later_session() {
     assert_eq!(client.deliver(1, expired(2)), Ok(()));
     let unknown = TicketOutcome::Unknown { declined: Some(Refusal::Expired) };
     let expected: Vec<_> =
-        (1..=WINDOW).map(|number| (submitted(number, number), unknown.clone())).collect();
+        (1..=WINDOW).map(|number| (Ticket::Submitted(number), unknown.clone())).collect();
     assert_eq!(client.outcomes(), expected);
     let nonce = client.query();
     assert_eq!(client.report(nonce, &[(0, 0); 3]), [], "that session has expired");

@@ -111,7 +111,7 @@ fn answered_request_has_no_timer() {
 fn bundle_is_done_when_all_operations_are() {
     let mut client = TestClient::new();
     let ticket = client.submit(&["a", "b"]);
-    assert_eq!(ticket, submitted(1, 2));
+    assert_eq!(ticket, Ticket::Submitted(1));
     client.deliver_replies(0..3, &executed(2, 9, "b", "second"));
     assert_eq!(client.outcomes(), []);
     assert_eq!(client.session.acknowledged(), RequestNumber(0));

@@ -58,6 +58,9 @@ fn operation(number: u64) -> String {
     format!("operation {number}")
 }
 
+/// The numbers of the operations in each request.
+const BUNDLES: [std::ops::RangeInclusive<u64>; 3] = [1..=1, 2..=5, 6..=6];
+
 /// The correct reply about an operation.
 fn truth(number: u64) -> Reply {
     executed(number, 100 + number, &operation(number), &format!("result {number}"))
@@ -91,10 +94,11 @@ fn check_outcomes(
     reported: &mut Vec<Ticket>,
 ) -> Result<(), TestCaseError> {
     for (ticket, outcome) in client.outcomes() {
-        let Ticket::Submitted(first, last) = ticket else { panic!("a ticket of a read") };
+        let Ticket::Submitted(count) = ticket else { panic!("a ticket of a read") };
+        let (first, last) = BUNDLES[count as usize - 1].clone().into_inner();
         match outcome {
             TicketOutcome::Done(all) => {
-                let number = |index: usize| first.0 + index as u64;
+                let number = |index: usize| first + index as u64;
                 for (index, done) in all.iter().enumerate() {
                     let reply = truth(number(index));
                     let ReplyOutcome::Executed(result) = reply.outcome else {
@@ -102,7 +106,7 @@ fn check_outcomes(
                     };
                     prop_assert_eq!(done, &Done { seq: reply.seq, result });
                 }
-                prop_assert_eq!(all.len() as u64, last.0 - first.0 + 1);
+                prop_assert_eq!(all.len() as u64, last - first + 1);
                 prop_assert!(!reported.contains(&ticket), "an outcome was reported twice");
                 reported.push(ticket);
             }
@@ -129,7 +133,7 @@ proptest! {
         let behind = replicas - u16::try_from(committee.quorum()).expect("small");
         let mut client = TestClient::with_replicas(replicas);
         let mut reported = Vec::new();
-        for numbers in [1..=1, 2..=5, 6..=6u64] {
+        for numbers in BUNDLES {
             let operations: Vec<String> = numbers.map(operation).collect();
             let operations: Vec<&str> = operations.iter().map(String::as_str).collect();
             client.submit(&operations);

@@ -343,7 +343,7 @@ fn rejects_reply_to_unsent_request() {
     }
     client.submit_with_receipts(&["a"]);
     let reply = ToClient::Reply(executed(WINDOW + 1, 9, "a", "fine"));
-    assert_eq!(client.deliver(0, reply), Err(Reject::WrongDigest));
+    assert_eq!(client.deliver(0, reply), Err(Reject::Unrequested));
 }
 
 #[test]

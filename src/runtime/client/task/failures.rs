@@ -5,7 +5,6 @@
 //! request that was not sent, so that error must never be wrong.
 
 use super::ClientTask;
-use crate::bundling::Bundler;
 use crate::error::Error;
 use quorate_net::ConnectionState;
 use quorate_session::outcome::{ReadFailure, TicketOutcome};
@@ -95,19 +94,14 @@ impl ClientTask {
     /// Fails all requests.
     fn refuse_all(&mut self, error: &Error) {
         let now = self.clock.now();
-        for ticket in self.calls.in_progress.keys().copied().collect::<Vec<_>>() {
+        for (ticket, call) in std::mem::take(&mut self.calls.in_progress) {
             self.session.abandon(now, ticket);
-            if let Some(pending) = self.calls.take_pending(ticket) {
-                pending.fail(error.clone());
-            }
+            call.fail(error.clone());
         }
         for waiting in self.calls.waiting.drain(..) {
             waiting.call.fail(error.clone());
         }
         self.subscriptions.fail(error);
-        for reply in self.calls.bundlers.iter_mut().flat_map(Bundler::take_all) {
-            let _ = reply.send(Err(error.clone()));
-        }
         drop(self.session.take_outgoing());
     }
 

@@ -52,9 +52,6 @@ impl ClientTask {
         }
         self.members.followed = epoch.number();
         self.members.is_confirmed = is_confirmed;
-        for bundler in &mut self.calls.bundlers {
-            bundler.begin_epoch(&epoch.parameters);
-        }
         self.connections.recipient.set_max_frame_bytes(self.session.max_response_bytes());
         self.connections.follow(epoch);
         *self.members.epoch.lock() = Arc::clone(epoch);

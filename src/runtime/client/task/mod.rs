@@ -31,21 +31,20 @@ pub(super) use connections::Connections;
 
 use crate::abuse::Offence;
 use crate::builder::MessageObserver;
-use crate::callers::{Call, ReplyTo};
+use crate::callers::ReplyTo;
 use crate::error::DisconnectedReplicas;
 use crate::subscriptions::{Subscription, Subscriptions};
-use calls::{Calls, Waiting};
+use calls::Calls;
+pub(super) use calls::Waiting;
 use clock::Clock;
 use ledger_queries::LedgerQueries;
 use liars::Conduct;
 use members::Membership;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{Instant, ReplicaId, Span};
-use quorate_core::wire::Blob;
 use quorate_message::batch::Lane;
 use quorate_message::{EpochProof, LedgerQuery, LedgerResponse};
 use quorate_net::{Alarm, ReceivedFrame};
-use quorate_session::outcome::Done;
 use quorate_session::{Session, WatchProgress};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -62,30 +61,18 @@ const MEMBER_CHECK: Duration = Duration::from_secs(5);
 /// Maximum commands or frames handled before other events get a turn.
 const MAX_AT_ONCE: usize = 256;
 
-/// Operations that may share a request with those of other callers.
-pub(super) struct Submission {
-    pub(super) operations: Vec<Blob>,
-    pub(super) deadline: Instant,
-    pub(super) reply: ReplyTo<Vec<Done>>,
-}
-
 /// The channels from which the task receives. Ordinary operations have their own channel, `data`,
 /// so that a backlog of writes cannot delay lease renewals and other commands (LI-6).
 pub(super) struct Channels {
     pub(super) commands: mpsc::Receiver<Command>,
-    pub(super) data: mpsc::Receiver<Submission>,
+    pub(super) data: mpsc::Receiver<Waiting>,
     pub(super) frames: mpsc::Receiver<ReceivedFrame>,
 }
 
 /// A message from a [`Client`](super::Client) to its task.
 pub(super) enum Command {
-    /// Operations of the control lane: administrative commands, and tiny operations such as lease
-    /// renewals.
-    Submit(Submission),
-    Call {
-        call: Call,
-        deadline: Instant,
-    },
+    /// A read, or a write that is not for the data lane.
+    Call(Waiting),
     #[cfg_attr(not(feature = "ledger"), allow(dead_code))]
     Ledger(ReplicaId, LedgerQuery, oneshot::Sender<LedgerResponse>),
     /// A response to a ledger query has turned out to be forged.
@@ -120,7 +107,7 @@ impl ClientTask {
         observer: Option<MessageObserver>,
     ) -> ClientTask {
         ClientTask {
-            calls: Calls::new(&session.epoch().parameters),
+            calls: Calls::default(),
             members: Membership::new(session.epoch()),
             session,
             connections,
@@ -151,13 +138,14 @@ impl ClientTask {
         loop {
             self.advance();
             let due = self.deadline().and_then(|due| self.clock.moment_of(due));
-            let takes_data = self.calls.has_room(Lane::Data);
-            let takes_commands = self.calls.has_room(Lane::Control);
+            let takes_data = self.has_room(Lane::Data);
+            let takes_commands = self.has_room(Lane::Control);
             let is_idle = self.calls.in_progress.is_empty();
             tokio::select! {
                 1.. = data.recv_many(&mut taken_data, MAX_AT_ONCE), if takes_data => {
-                    for submission in taken_data.drain(..) {
-                        self.push(Lane::Data, submission);
+                    let now = self.clock.now();
+                    for waiting in taken_data.drain(..) {
+                        self.submit(now, waiting);
                     }
                 }
                 count = commands.recv_many(&mut taken, MAX_AT_ONCE), if takes_commands => {
@@ -186,10 +174,7 @@ impl ClientTask {
         frames: &mut mpsc::Receiver<ReceivedFrame>,
     ) -> ControlFlow<()> {
         match command {
-            Command::Submit(submission) => self.push(Lane::Control, submission),
-            Command::Call { call, deadline } => {
-                self.calls.waiting.push_back(Waiting { call, deadline });
-            }
+            Command::Call(waiting) => self.submit(self.clock.now(), waiting),
             Command::Ledger(to, query, reply) => {
                 self.ledger_queries.send(&self.connections.peers, to, query, reply);
             }
@@ -237,11 +222,12 @@ impl ClientTask {
                 self.check_refusals();
             }
             self.end_watches_if_revoked();
+            self.discard_unwanted(now);
         }
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let calls = self.calls.deadline();
+        let calls = self.calls.waiting.iter().map(|waiting| waiting.deadline).min();
         let is_busy = calls.is_some() || !self.calls.in_progress.is_empty();
         let connection_check = is_busy.then_some(self.connection_check_due);
         [self.session.next_deadline(), calls, connection_check].into_iter().flatten().min()

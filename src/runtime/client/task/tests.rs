@@ -9,7 +9,6 @@ use quorate_core::types::{ClientId, Epoch, Instant, ReplicaId, RequestNumber, Sp
 use quorate_core::types::{Nonce, ProcessId, Seq, SessionId, View};
 use quorate_core::wire::List;
 use quorate_core::wire::{self, Blob};
-use quorate_message::batch::Lane;
 use quorate_message::{Genesis, Parameters, Reply, ReplyOutcome, ToClient, VerifiedGenesis};
 use quorate_net::{ConnectionLimits, Directory, Identity, PeerConnection, Principal};
 use quorate_net::{ConnectionState, DisconnectCause, Disconnection, Endpoint, PeerConnections};
@@ -161,7 +160,8 @@ const LATER: Instant = Instant(1 << 40);
 
 fn submit(task: &mut ClientTask) -> Receiver<Vec<Done>> {
     let (reply, receiver) = oneshot::channel();
-    task.calls.bundler(Lane::Control).push(LATER, vec![Blob::from("x")], Instant(u64::MAX), reply);
+    let call = Call::Submit(vec![Blob::from("x")], reply);
+    task.submit(task.clock.now(), Waiting { call, deadline: Instant(u64::MAX) });
     task.advance();
     receiver
 }

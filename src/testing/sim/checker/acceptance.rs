@@ -251,13 +251,13 @@ impl Checker {
         refusal: Refusal,
     ) {
         let numbers = match ticket {
-            Ticket::Submitted(first, last) => first..=last,
+            Ticket::Submitted(_) => self.traffic.numbers[&(client, ticket)].clone(),
             // The ticket of a read does not show the number under which it was ordered.
-            Ticket::Read(_) => RequestNumber(0)..=RequestNumber(u64::MAX),
+            Ticket::Read(_) => 0..=u64::MAX,
         };
         let all = self.traffic.inboxes.get(&client).into_iter().flat_map(|inbox| &inbox.refusals);
         let mut senders = BTreeMap::<(Epoch, bool), BTreeSet<ReplicaId>>::new();
-        for refused in all.filter(|one| one.refusal == refusal && numbers.contains(&one.number)) {
+        for refused in all.filter(|one| one.refusal == refusal && numbers.contains(&one.number.0)) {
             senders.entry((refused.epoch, refused.is_ordered)).or_default().insert(refused.by);
         }
         let are_enough = senders.into_iter().any(|((epoch, is_ordered), senders)| {

@@ -362,13 +362,13 @@ impl Checker {
         let submission = self.traffic.tickets.get(&(client, ticket)).cloned().unwrap_or_default();
         let Submission { operations, known } = submission;
         match (ticket, outcome) {
-            (Ticket::Submitted(..), TicketOutcome::Done(done)) => {
+            (Ticket::Submitted(_), TicketOutcome::Done(done)) => {
                 self.check_confirmation(client);
                 for (operation, done) in operations.iter().zip(done) {
                     self.check_result(client, operation, known, done);
                 }
             }
-            (Ticket::Submitted(..), TicketOutcome::Receipted { done, receipts }) => {
+            (Ticket::Submitted(_), TicketOutcome::Receipted { done, receipts }) => {
                 let mut receipts = receipts.iter().flatten();
                 for (operation, done) in operations.iter().zip(done) {
                     let numbers = self.check_result(client, operation, known, done);

@@ -8,7 +8,6 @@ use quorate_core::types::{ClientProcess, Digest, RequestNumber, Seq, SessionId};
 use quorate_core::wire::Blob;
 use quorate_message::{Parameters, Request};
 use quorate_replica::Replica;
-use quorate_session::Ticket;
 use quorate_state::namespace::SESSIONS;
 use quorate_state::{KeyRange, SessionSummary};
 use std::collections::{BTreeMap, BTreeSet};
@@ -145,12 +144,12 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn submit(&mut self, ticket: Ticket, operations: &[Blob]) {
-        let operations = operations.iter().cloned();
-        match ticket {
-            Ticket::Submitted(first, _) => self.submitted.extend((first.0..).zip(operations)),
-            Ticket::Read(_) => self.reads.extend(operations),
-        }
+    pub(super) fn submit_read(&mut self, operations: &[Blob]) {
+        self.reads.extend_from_slice(operations);
+    }
+
+    pub(super) fn assign_numbers(&mut self, first: u64, operations: &[Blob]) {
+        self.submitted.extend((first..).zip(operations.iter().cloned()));
     }
 
     /// Records a signature. Returns false unless each submitted operation has one number and one

@@ -130,8 +130,9 @@ fn execute_put(checker: &mut Checker) -> Batch {
 
 /// A correct process submits and signs a request.
 fn sign_put(checker: &mut Checker, request: &Request) {
-    let ticket = Ticket::Submitted(request.first, request.first);
+    let ticket = Ticket::Submitted(request.first.0);
     checker.record_submission(request.process(), ticket, request.operations.to_vec());
+    checker.record_numbers(request.process(), ticket, request.numbers(), request.first.0);
     checker.check_signed_once(request);
 }
 
@@ -236,7 +237,7 @@ fn accept_put_result_of(checker: &mut Checker, senders: &[u16]) {
     for from in senders {
         checker.record_delivery(PROCESS, r(*from), &ToClient::Reply(correct.clone()));
     }
-    let ticket = Ticket::Submitted(RequestNumber(1), RequestNumber(1));
+    let ticket = Ticket::Submitted(1);
     checker.record_submission(PROCESS, ticket, put(1).body.operations.to_vec());
     let result = put_result().to_bytes().into();
     let done = vec![Done { seq: Seq(1), result }];

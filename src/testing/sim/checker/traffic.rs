@@ -8,7 +8,9 @@ use quorate_core::types::{ClientId, ClientProcess, Digest, ReplicaId};
 use quorate_core::wire::Blob;
 use quorate_session::Ticket;
 use quorate_state::stream::Topic;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// What clients have asked, and what they were told.
 #[derive(Default)]
@@ -19,6 +21,8 @@ pub(super) struct ClientTraffic {
     pub(super) topics: BTreeMap<(ClientProcess, RequestNumber), Topic>,
     /// What was submitted under each ticket.
     pub(super) tickets: BTreeMap<(ClientProcess, Ticket), Submission>,
+    /// The numbers of the request that carries each ticket's operations.
+    pub(super) numbers: BTreeMap<(ClientProcess, Ticket), RangeInclusive<u64>>,
     /// The processes of correct clients.
     pub(super) processes: BTreeMap<ClientProcess, sessions::Process>,
     pub(super) inboxes: BTreeMap<ClientProcess, acceptance::Inbox>,
@@ -46,8 +50,27 @@ impl Checker {
         for operation in &operations {
             self.record_query(operation);
         }
-        self.traffic.processes.entry(client).or_default().submit(ticket, &operations);
+        let process = self.traffic.processes.entry(client).or_default();
+        if let Ticket::Read(_) = ticket {
+            process.submit_read(&operations);
+        }
         let submission = Submission { operations, known: self.traffic.highest_learned };
         self.traffic.tickets.insert((client, ticket), submission);
+    }
+
+    /// Records the numbers of the request in which a ticket's operations travel, and the first of
+    /// their own. Only the first call counts, because an operation must never get a second number.
+    pub fn record_numbers(
+        &mut self,
+        client: ClientProcess,
+        ticket: Ticket,
+        request: RangeInclusive<u64>,
+        first: u64,
+    ) {
+        if let Entry::Vacant(entry) = self.traffic.numbers.entry((client, ticket)) {
+            entry.insert(request);
+            let operations = &self.traffic.tickets[&(client, ticket)].operations;
+            self.traffic.processes.entry(client).or_default().assign_numbers(first, operations);
+        }
     }
 }

@@ -31,7 +31,7 @@ const PACKED_VALUE_BYTES: usize = 1 << 10;
 /// A session is inspected in one of this many steps.
 const INSPECTION_EVERY: u64 = 4;
 
-/// Maximum open requests of a client.
+/// Maximum callers of a client that wait at the same time.
 const MAX_PENDING: usize = 3;
 
 /// An open request of a client.
@@ -270,6 +270,12 @@ impl World {
                 self.watch(index);
             } else {
                 self.submit_random(index);
+                // Some callers come at the same moment, so that they can share a request.
+                let client = &self.clients[index];
+                if client.left % 3 == 2 && client.pending.len() < MAX_PENDING {
+                    self.submit_random(index);
+                }
+                self.clients[index].session.send_due(self.now);
             }
         }
         let pause = Span(self.clients[index].random.between(1_000, self.plan.max_pause.0));
@@ -294,6 +300,7 @@ impl World {
     fn submit_random(&mut self, index: usize) {
         let plan = &self.plan;
         let now = self.now;
+        let deadline = now.plus(plan.timeout);
         let max = plan.parameters.bundle_operations.min(3);
         let client = &mut self.clients[index];
         let (operation, key, action) = client.draw(index, plan);
@@ -346,7 +353,7 @@ impl World {
                 };
                 operations =
                     drawn.iter().map(|operation| Blob::from(operation.to_bytes())).collect();
-                client.session.submit(now, operations.clone())
+                client.session.submit_shared(now, operations.clone(), deadline)
             }
             8.. => {
                 let mut bundle = vec![bytes];
@@ -359,10 +366,10 @@ impl World {
                 if client.random.in_thousand(300) {
                     client.session.submit_with_receipts(now, bundle)
                 } else {
-                    client.session.submit(now, bundle)
+                    client.session.submit_shared(now, bundle, deadline)
                 }
             }
-            _ => client.session.submit(now, vec![bytes]),
+            _ => client.session.submit_shared(now, vec![bytes], deadline),
         };
         let Ok(ticket) = submitted else { return };
         let is_extra = client.left == 0;
@@ -403,7 +410,7 @@ impl World {
         if self.submit_extra(0, Purpose::Check, operations) {
             // The run does not end before the put has its result.
             let mut pending = self.clients[0].pending.iter_mut();
-            let put = pending.rfind(|(ticket, _)| matches!(ticket, Ticket::Submitted(..)));
+            let put = pending.rfind(|(ticket, _)| matches!(ticket, Ticket::Submitted(_)));
             if let Some((_, put)) = put {
                 put.is_extra = false;
             }
@@ -436,6 +443,18 @@ impl World {
         self.checker.record_submission(self.clients[index].id, ticket, operations);
     }
 
+    /// Tells the checker the numbers of the operations that have left a client's queue.
+    fn record_numbers(&mut self, index: usize) {
+        let Client { id, session, pending, .. } = &self.clients[index];
+        for &ticket in pending.keys().filter(|ticket| matches!(ticket, Ticket::Submitted(_))) {
+            let Some((request, first)) = session.numbers_of(ticket) else { continue };
+            if first > *request.start() {
+                self.coverage.count_once("run a request of several callers");
+            }
+            self.checker.record_numbers(*id, ticket, request, first);
+        }
+    }
+
     pub(super) fn process_client_output(&mut self, index: usize) {
         let id = self.clients[index].id;
         self.checker.record_client_step(id, self.now, self.clients[index].session.epoch());
@@ -443,6 +462,7 @@ impl World {
             self.checker.inspect_component(id, &self.clients[index].session);
         }
         self.follow_watch(index);
+        self.record_numbers(index);
         for (ticket, outcome) in self.clients[index].session.take_outcomes() {
             self.check_outcome(index, ticket, outcome);
         }
@@ -450,6 +470,7 @@ impl World {
             self.coverage.count("wrong answer noticed");
             self.checker.check_accusation(id, replica);
         }
+        self.record_numbers(index);
         for (to, message) in self.clients[index].session.take_outgoing() {
             self.checker.record_client_message(id, &message);
             let primary = self.clients[index].session.primary();
@@ -689,6 +710,8 @@ impl World {
         let Some(client) = self.clients.get_mut(index) else { return };
         let tickets: Vec<Ticket> = client.pending.keys().copied().collect();
         for ticket in tickets {
+            // Giving up one request may have made room for the next.
+            self.record_numbers(index);
             if self.clients[index].session.abandon(now, ticket) {
                 self.coverage.count("ticket abandoned");
                 self.forget_pending(index, ticket);

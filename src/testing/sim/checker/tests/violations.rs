@@ -397,7 +397,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a wrong result accepted by a client", Invariant::Clients, |checker| {
         execute_put(checker);
-        let ticket = Ticket::Submitted(RequestNumber(1), RequestNumber(1));
+        let ticket = Ticket::Submitted(1);
         let operations = put(1).body.operations.to_vec();
         checker.record_submission(PROCESS, ticket, operations);
         let done = Done { seq: Seq(1), result: Blob::from("a lie") };

@@ -16,8 +16,7 @@
 
 use quorate_core::types::{Instant, Span};
 
-/// Maximum bundles (requests that combine the operations of several callers) in progress. Further
-/// operations wait until one of them ends.
+/// Maximum bundles in progress. Further operations wait until one of them ends.
 pub(super) const MAX_BUNDLES: usize = 32;
 
 /// With this many bundles in progress, either the cluster is overloaded or a faulty primary is
