@@ -119,7 +119,7 @@ impl Failure {
     }
 
     /// Adds that the operation succeeded although its result could not be printed.
-    pub fn though_done(self) -> Failure {
+    pub fn after_success(self) -> Failure {
         Failure { message: format!("the operation succeeded, but {}", self.message), ..self }
     }
 

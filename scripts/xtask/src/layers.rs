@@ -43,6 +43,7 @@ pub fn check() -> Result {
         forbid(client, &selection, |dependency| dependency.name == EXECUTION)?;
     }
     crate::components::check()?;
+    forbid_debug_assertions(Path::new("src"))?;
     forbid_io_in(Path::new(GATEWAY_STATE_MACHINE))?;
     forbid("the production build", PRODUCTION, |dependency| dependency.is_in(TESTING))?;
     forbid(PROTOCOL, &select_crates_in(PROTOCOL)?, |dependency| {
@@ -59,6 +60,20 @@ fn forbid_io_in(path: &Path) -> Result {
     let Some(sign) = SIGNS_OF_IO.iter().find(|sign| code.contains(*sign)) else { return Ok(()) };
     Err(format!("{} must be deterministic, but has `{sign}`: move that to a task", path.display())
         .into())
+}
+
+/// All our profiles turn them off, so they would check nothing.
+fn forbid_debug_assertions(path: &Path) -> Result {
+    if path.is_dir() {
+        return fs::read_dir(path)?.try_for_each(|entry| forbid_debug_assertions(&entry?.path()));
+    }
+    let is_rust = path.extension().is_some_and(|extension| extension == "rs");
+    if is_rust && fs::read_to_string(path)?.contains("debug_assert") {
+        return Err(
+            format!("{} has an assertion that never runs: use assert!", path.display()).into()
+        );
+    }
+    Ok(())
 }
 
 fn select_crates_in(directory: &str) -> Result<String> {

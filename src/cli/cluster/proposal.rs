@@ -41,7 +41,7 @@ pub enum Command {
   quorate proposal show acme/7 --save change")]
     Show {
         #[command(flatten)]
-        source: Source,
+        source: ProposalArgument,
         /// Write the proposal and its approvals to this file, so that an administrator can sign it
         /// offline
         #[arg(long, value_name = "FILE")]
@@ -89,7 +89,7 @@ pub enum Command {
 }
 
 #[derive(Args)]
-pub struct Source {
+pub struct ProposalArgument {
     /// Id of a proposal, e.g. acme/7, or a file that --save wrote
     #[arg(value_name = "ID|FILE")]
     proposal: PathBuf,
@@ -101,7 +101,7 @@ pub struct Source {
 #[derive(Args)]
 pub struct Voting {
     #[command(flatten)]
-    source: Source,
+    source: ProposalArgument,
     /// Private admin key, or the .pub file of a key in ssh-agent
     #[arg(long, value_name = "FILE")]
     admin_key: PathBuf,
@@ -144,7 +144,7 @@ impl Command {
     }
 }
 
-impl Source {
+impl ProposalArgument {
     fn id(&self) -> Option<ProposalId> {
         let (proposer, serial) = self.proposal.to_str()?.split_once('/')?;
         Some(ProposalId { proposer: proposer.parse().ok()?, serial: serial.parse().ok()? })

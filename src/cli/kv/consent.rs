@@ -149,7 +149,7 @@ impl Command {
         let listed = ListedRequest::new(&request);
         let confirmation = if is_withdrawal { "Your party has withdrawn.\n" } else { "" };
         let text = format!("{confirmation}{}", describe(&request));
-        globals.output().print(&text, &listed).map_err(Failure::though_done)?;
+        globals.output().print(&text, &listed).map_err(Failure::after_success)?;
         saved
     }
 }

@@ -61,7 +61,7 @@ impl Del {
             "the key did not exist\n".to_owned()
         };
         let json = DelJson { revision: at.revision, seq: at.seq, existed, deleted: count };
-        globals.output().print(&text, &json).map_err(Failure::though_done)?;
+        globals.output().print(&text, &json).map_err(Failure::after_success)?;
         saved
     }
 }

@@ -51,7 +51,7 @@ impl Put {
             globals.execute(KvOperation::Do(put), self.receipt.as_deref())?;
         let text = format!("written at revision {}\n", written.revision);
         let json = PutJson { revision: written.revision, seq: written.seq };
-        globals.output().print(&text, &json).map_err(Failure::though_done)?;
+        globals.output().print(&text, &json).map_err(Failure::after_success)?;
         saved
     }
 }

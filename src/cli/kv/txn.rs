@@ -82,7 +82,10 @@ impl Txn {
             seq: at.seq,
             results: result.outcomes.iter().map(outcome_json).collect(),
         };
-        globals.output().print(&text(result, at.revision), &json).map_err(Failure::though_done)?;
+        globals
+            .output()
+            .print(&text(result, at.revision), &json)
+            .map_err(Failure::after_success)?;
         saved?;
         if result.has_matched {
             return Ok(());

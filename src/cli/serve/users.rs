@@ -108,7 +108,7 @@ impl User {
             self.name,
             files::printable(&self.file.users)
         );
-        globals.output().print(&text, &Changed { user: &self.name }).map_err(Failure::though_done)
+        globals.output().print(&text, &Changed { user: &self.name }).map_err(Failure::after_success)
     }
 }
 

@@ -41,7 +41,7 @@ pub struct Trace {
     pub now_us: u64,
     pub lanes: Vec<Lifeline>,
     pub arrows: Vec<Arrow>,
-    pub marks: Vec<Mark>,
+    pub marks: Vec<Annotation>,
     /// Only a simulation has a title.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
@@ -102,7 +102,7 @@ pub enum ArrowKind {
 
 /// An event on one lane, or on all.
 #[derive(Clone, Debug, Serialize)]
-pub struct Mark {
+pub struct Annotation {
     pub id: String,
     pub kind: MarkKind,
     /// `None` for all lanes.

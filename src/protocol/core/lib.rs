@@ -71,3 +71,9 @@ macro_rules! debug_as_display {
         }
     };
 }
+
+/// Marks a constant that belongs to the protocol versions, although it may look like a setting.
+///
+/// Such a constant decides bytes, results, counted work, or which messages are valid. Replicas that
+/// disagreed on it could split their cluster, so another value takes a new protocol version.
+pub type Frozen<T> = T;

@@ -17,6 +17,7 @@
 //! harmless. Two operations of one length never have the same hashed bytes: up to their first
 //! difference, they have the same marks.
 
+use crate::Frozen;
 use crate::blob::is_same;
 use crate::types::Digest;
 use crate::wire::Blob;
@@ -28,15 +29,15 @@ use bincode::error::{DecodeError, EncodeError};
 use std::ops::Range;
 
 /// Values of at least this size are marked.
-pub const MIN_MARKED_BYTES: usize = 1 << 10;
+pub const MIN_MARKED_BYTES: Frozen<usize> = 1 << 10;
 
-const TAG: [u8; 4] = *b"qval";
+const TAG: Frozen<[u8; 4]> = *b"qval";
 
 /// A value in an operation. It is encoded like a [`Blob`], but with a mark if it is large.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Marked(pub Blob);
+pub struct MarkedValue(pub Blob);
 
-impl Encode for Marked {
+impl Encode for MarkedValue {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         match u32::try_from(self.0.len()) {
             Ok(length) if self.0.len() >= MIN_MARKED_BYTES => {
@@ -49,8 +50,8 @@ impl Encode for Marked {
     }
 }
 
-impl<C> Decode<C> for Marked {
-    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Marked, DecodeError> {
+impl<C> Decode<C> for MarkedValue {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<MarkedValue, DecodeError> {
         let is_marked = decoder.reader().peek_read(TAG.len()) == Some(&TAG);
         let value = if is_marked {
             let (_, length) = <([u8; 4], u32)>::decode(decoder)?;
@@ -61,11 +62,11 @@ impl<C> Decode<C> for Marked {
         if is_marked != (value.len() >= MIN_MARKED_BYTES) {
             return Err(DecodeError::Other("exactly the large values must be marked"));
         }
-        Ok(Marked(value))
+        Ok(MarkedValue(value))
     }
 }
 
-bincode::impl_borrow_decode!(Marked);
+bincode::impl_borrow_decode!(MarkedValue);
 
 /// A marked value of an operation.
 struct HashedValue {
@@ -145,7 +146,7 @@ mod tests {
     use crate::wire;
 
     fn marked(byte: u8, length: usize) -> Vec<u8> {
-        wire::encode(&Marked(vec![byte; length].into()))
+        wire::encode(&MarkedValue(vec![byte; length].into()))
     }
 
     fn hash(operation: &[u8]) -> Digest {
@@ -154,8 +155,9 @@ mod tests {
 
     #[test]
     fn each_value_has_one_encoding() {
-        let decode =
-            |bytes: &[u8]| wire::decode::<Marked>(bytes, usize::MAX).map(|value| value.0.len());
+        let decode = |bytes: &[u8]| {
+            wire::decode::<MarkedValue>(bytes, usize::MAX).map(|value| value.0.len())
+        };
         assert_eq!(decode(&marked(1, 1023)), Ok(1023));
         assert_eq!(decode(&marked(1, 1024)), Ok(1024));
         assert!(decode(&wire::encode(&Blob::from(vec![1; 1024]))).is_err());

@@ -1,5 +1,6 @@
 //! The names of replicas, administrators and clients (ID-6).
 
+use crate::Frozen;
 use crate::types::ReplicaId;
 use crate::wire::{Blob, List};
 use bincode::de::{Decode, Decoder};
@@ -9,7 +10,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// Maximum bytes of a name.
-const MAX_BYTES: usize = 32;
+const MAX_BYTES: Frozen<usize> = 32;
 
 /// A name that another organisation chose. Parsing and decoding validate it, so it is always safe
 /// in a terminal, a log line, a file name and a key prefix.

@@ -4,6 +4,7 @@
 //! that replies name. All three cover a large operation by its hash, so its bytes are hashed only
 //! once.
 
+use crate::Frozen;
 use crate::marked::{KnownHashes, OperationHash};
 use crate::types::Digest;
 use crate::wire::{Blob, List};
@@ -18,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 
 /// Maximum bytes of an operation that is not replaced by its hash. Hashing many tiny operations one
 /// by one would cost far more than their sender pays for their bytes (LI-2).
-pub const MAX_UNABRIDGED_BYTES: usize = 256;
+pub const MAX_UNABRIDGED_BYTES: Frozen<usize> = 256;
 
 /// An operation as signatures and digests cover it: its length, then its bytes or their hash.
 ///

@@ -3,6 +3,7 @@
 //! Constructors are explicit (`Seq(3)`). Arithmetic saturates or is checked, because peers choose
 //! some of the numbers.
 
+use crate::Frozen;
 use crate::crypto::PublicKey;
 use crate::hex::hex;
 use crate::operations::Abridged;
@@ -111,7 +112,7 @@ pub struct ClientProcess {
 pub struct SessionId {
     pub process: ProcessId,
     /// The first batch that may create the session (CL-14).
-    pub born: Seq,
+    pub valid_from: Seq,
 }
 
 impl View {
@@ -265,7 +266,7 @@ impl ProcessId {
 impl SessionId {
     /// The session of a process that started before the first batch.
     pub const fn first(process: ProcessId) -> SessionId {
-        SessionId { process, born: Seq(1) }
+        SessionId { process, valid_from: Seq(1) }
     }
 
     /// The digest of an operation that this key signed in this session. Replies and receipts name
@@ -277,14 +278,14 @@ impl SessionId {
     /// Like [`SessionId::digest_of`], without hashing a large operation again.
     pub fn digest_of_abridged(self, key: &PublicKey, operation: Abridged<'_>) -> Digest {
         let process = self.process.0.to_le_bytes();
-        let born = self.born.0.to_le_bytes();
-        Digest::of_parts(&[&process, &born, &key.0, &operation.length(), operation.content()])
+        let valid_from = self.valid_from.0.to_le_bytes();
+        Digest::of_parts(&[&process, &valid_from, &key.0, &operation.length(), operation.content()])
     }
 }
 
 impl fmt::Display for SessionId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:032x}-{}", self.process.0, self.born)
+        write!(out, "{:032x}-{}", self.process.0, self.valid_from)
     }
 }
 
@@ -403,7 +404,7 @@ impl fmt::Debug for Digest {
 }
 
 /// Minimum replicas in a cluster: four tolerate one faulty replica.
-pub const MIN_REPLICAS: u16 = 4;
+pub const MIN_REPLICAS: Frozen<u16> = 4;
 
 impl ClientId {
     /// No client: an operation of the replicas themselves.
@@ -411,13 +412,13 @@ impl ClientId {
 }
 
 /// Maximum replicas in a cluster. The number of votes grows with its square.
-pub const MAX_REPLICAS: u16 = 100;
+pub const MAX_REPLICAS: Frozen<u16> = 100;
 
 /// Maximum clients of a cluster, including revoked ones.
-pub const MAX_CLIENTS: usize = 100_000;
+pub const MAX_CLIENTS: Frozen<usize> = 100_000;
 
 /// Maximum number of a replica, plus 1.
-pub const MAX_REPLICA_IDS: u16 = 128;
+pub const MAX_REPLICA_IDS: Frozen<u16> = 128;
 
 /// The members of an epoch and all quorum sizes. No other code computes quorums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

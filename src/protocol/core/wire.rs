@@ -8,6 +8,7 @@
 //!
 //! Only this module configures bincode. Other modules derive or implement its traits.
 
+use crate::Frozen;
 use crate::types::View;
 use bincode::de::read::{Reader, SliceReader};
 use bincode::de::{BorrowDecode, BorrowDecoder, Decode, Decoder, DecoderImpl};
@@ -20,16 +21,16 @@ use std::ops::Deref;
 pub use crate::blob::{Blob, MIN_SHARED_BYTES};
 
 /// Maximum bytes of an encoded value. Connections apply lower limits to each kind of message.
-pub const MAX_BYTES: usize = 64 << 20;
+pub const MAX_BYTES: Frozen<usize> = 64 << 20;
 
 /// What [`decode_untrusted`] may allocate for each byte of its input. A list of empty blobs needs
 /// five.
-const MEMORY_PER_BYTE: usize = 8;
+const MEMORY_PER_BYTE: Frozen<usize> = 8;
 
 /// What it may allocate besides, so that a short encoding of a large type is no problem.
-const MEMORY_SLACK: usize = 64 << 10;
+const MEMORY_SLACK: Frozen<usize> = 64 << 10;
 
-const MAX_MEMORY: usize = MEMORY_PER_BYTE * MAX_BYTES + MEMORY_SLACK;
+const MAX_MEMORY: Frozen<usize> = MEMORY_PER_BYTE * MAX_BYTES + MEMORY_SLACK;
 
 const CONFIGURATION: bincode::config::Configuration<
     bincode::config::LittleEndian,

@@ -19,8 +19,8 @@ use quorate_message::batch::{ItemKey, Lane, NULL};
 use quorate_message::epoch::{CONFIGURATION, PROTOCOL};
 use quorate_message::origin::ClientConflict;
 use quorate_message::{
-    Batch, BatchItem, ChangeRecord, Command, Configuration, ExecutedOperation, FutureTime, NextKey,
-    Parameters, Reject, ReplyOutcome, Request, Subject, TimerReport, VerifiedGenesis,
+    Batch, BatchItem, ChangeRecord, Command, Configuration, DropReason, ExecutedOperation,
+    FutureTime, NextKey, Parameters, ReplyOutcome, Request, Subject, TimerReport, VerifiedGenesis,
 };
 use quorate_state::versions::KEY_HISTORY;
 use quorate_state::work::{BATCH_CAP, Work};
@@ -501,15 +501,15 @@ impl Executor {
     /// A session's id contains a sequence number that was recent when the client created the
     /// session. If this replica has not executed that far, it may simply be lagging, so it assumes
     /// that the session's operations may still be executed.
-    pub fn require_open(&self, request: &Request) -> Result<(), Reject> {
+    pub fn require_open(&self, request: &Request) -> Result<(), DropReason> {
         if !self.is_signed(request) {
-            return Err(Reject::UnknownClient);
+            return Err(DropReason::UnknownClient);
         }
         let is_open = |number| {
             self.state.status(request.client, request.session, RequestNumber(number))
                 == NumberStatus::Open
         };
-        if request.numbers().any(is_open) { Ok(()) } else { Err(Reject::Acknowledged) }
+        if request.numbers().any(is_open) { Ok(()) } else { Err(DropReason::Acknowledged) }
     }
 
     /// Whether a request, announcement or report may still have an effect.
@@ -527,7 +527,7 @@ impl Executor {
     /// space in its session bounds the size of the results (CL-8).
     fn execute_request(&mut self, request: &Request, executed: &mut BatchOutcome) -> ItemOutcome {
         match self.require_open(request) {
-            Err(Reject::UnknownClient) => ItemOutcome::Unsigned,
+            Err(DropReason::UnknownClient) => ItemOutcome::Unsigned,
             Err(_) => ItemOutcome::Repeated,
             Ok(()) if executed.work >= BATCH_CAP => ItemOutcome::Skipped,
             Ok(()) => {

@@ -7,6 +7,7 @@
 //! that is at least one window of sequence numbers later.
 
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, Epoch, MAX_REPLICA_IDS, ReplicaId, Seq, Span, Timestamp};
@@ -43,16 +44,16 @@ struct Loss {
 }
 
 /// The longest that a replica must wait after one lost disk before it may report another.
-const MAX_PAUSE: Span = Span::seconds(7 * 24 * 3600);
+const MAX_PAUSE: Frozen<Span> = Span::seconds(7 * 24 * 3600);
 
 /// How long an ending epoch waits for all members to announce their next keys, before a quorum of
 /// keys is enough. The wait is long because a faulty primary may refuse to order announcements, and
 /// the other replicas need time to notice that and replace it.
-const KEY_WAIT: Span = Span::seconds(120);
+const KEY_WAIT: Frozen<Span> = Span::seconds(120);
 
 /// The minimum time between two reports of a lost disk doubles with each loss. It returns to its
 /// initial value once the replica has kept its disk for this long.
-const FORGIVEN_AFTER: Span = Span::seconds(30 * 24 * 3600);
+const FORGIVEN_AFTER: Frozen<Span> = Span::seconds(30 * 24 * 3600);
 
 impl Planned {
     /// A member that keeps its key.

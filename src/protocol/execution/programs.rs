@@ -1,13 +1,14 @@
 //! Recognises what only release 0.7 can execute: its WebAssembly programs (PO-7).
 //!
-//! Such files are neither damaged nor forged. So they get an error of their own, instead of one that
-//! would make an operator discard the data or accuse the sender.
+//! Such files are neither damaged nor forged. So they get an error of their own, instead of one
+//! that would make an operator discard the data or accuse the sender.
 
+use quorate_core::Frozen;
 use quorate_message::{Batch, BatchItem, Change, Command};
 use quorate_state::{Policy, RawService, RawSnapshot, State};
 
 /// An upload to the key-value store begins with this number.
-const UPLOAD_TAG: u32 = 12;
+const UPLOAD_TAG: Frozen<u32> = 12;
 
 const ADVICE: &str = "keep using that release for these files, and see \"Programs of release 0.7\" in \
     docs/reference/compatibility.md";

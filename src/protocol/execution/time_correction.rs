@@ -6,6 +6,7 @@
 //! own clock, and a quorum of reports sets the time back. With correct clocks, that never happens.
 
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{ReplicaId, Span, Timestamp};
 use quorate_core::wire::List;
 use quorate_message::FutureTime;
@@ -13,7 +14,7 @@ use quorate_message::FutureTime;
 /// The cluster's clock is set back once a quorum of members report that it is too far ahead. Each
 /// report counts only for this long. Without this limit, clocks that were wrong on different days
 /// could add up to a quorum.
-const REPORT_LIFETIME: Span = Span::seconds(60);
+const REPORT_LIFETIME: Frozen<Span> = Span::seconds(60);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub struct TimeCorrection {

@@ -10,6 +10,7 @@ use super::policy::Authority;
 use super::records::{KeyRecord, StoreSummary};
 use super::{history, lease, policy, usage};
 use crate::{LeaseId, PolicyError, REQUESTS_PREFIX};
+use quorate_core::Frozen;
 use quorate_core::types::ClientId;
 use quorate_core::wire::{Blob, List};
 use quorate_state::RawContext;
@@ -22,19 +23,19 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// Bytes that an operation may return besides one largest value.
-const SPARE_RETURNED_BYTES: usize = 48 << 10;
+const SPARE_RETURNED_BYTES: Frozen<usize> = 48 << 10;
 
 /// Maximum keys that a page filters. The caller continues behind them.
-const MAX_SCANNED: usize = 50_000;
+const MAX_SCANNED: Frozen<usize> = 50_000;
 
 /// Bytes of an outcome besides its items.
-const OUTCOME_BYTES: usize = 48;
+const OUTCOME_BYTES: Frozen<usize> = 48;
 
 /// Bytes of an item besides its key and value.
-const ITEM_BYTES: usize = 52;
+const ITEM_BYTES: Frozen<usize> = 52;
 
 /// The price of copying and encoding an item, besides its bytes.
-const RETURNED_ITEM: Work = Work(100);
+const RETURNED_ITEM: Frozen<Work> = Work(100);
 
 /// What an operation changes. The keys are in the order of the changes.
 #[derive(Default)]

@@ -3,7 +3,7 @@
 use super::history::{self, Change, Kind, MARKS, present_range};
 use super::operation::{Event, Item, KvOutcome, KvRefusal, MAX_PAGE_BYTES, WatchQuery};
 use super::records::{KeyRecord, SUMMARY, StoreSummary};
-use quorate_core::wire;
+use quorate_core::{Frozen, wire};
 use quorate_state::data::RawSnapshot;
 use quorate_state::stream::{Position, Topic, TopicChanges};
 use quorate_state::tree::KeyRange;
@@ -11,10 +11,10 @@ use quorate_state::work::{self, ITEM};
 
 /// Maximum changes that an answer to a watch covers from its first event on, except for those of a
 /// single revision.
-const MAX_EVENTS: usize = 1_000;
+const MAX_EVENTS: Frozen<usize> = 1_000;
 
 /// The bytes of an event without its keys and values.
-const EVENT_BYTES: usize = 200;
+const EVENT_BYTES: Frozen<usize> = 200;
 
 /// One page of the changes that a watch asks for, with their previous values.
 pub(super) fn events(

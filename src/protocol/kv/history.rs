@@ -8,7 +8,7 @@
 //! | `03 revision(8) index(4) kind(1) key` | a [`Change`]; for a deletion, the client that made it; then at index 0, the [`Circumstances`] |
 //! | `04`, `05` | leases: see `lease` |
 //! | `06`, `0c` | the space that clients and parties use: see `usage` |
-//! | `07` | the [`Marks`] of the history |
+//! | `07` | the [`WatchWakeups`] of the history |
 //! | `09`, `0a`, `0b` | change requests: see `consent` |
 //! | `0d`, `0e` | only in release 0.7: see `programs` |
 //! | `0f`, `10` | the changes that stay on record for ever: see `consent::permanent` |
@@ -23,6 +23,7 @@ use super::policy::Authority;
 use super::records::{KeyRecord, SUMMARY, StoreSummary};
 use super::{capacity, lease, usage};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_state::data::{RawData, RawSnapshot, StoredValue, data_key};
@@ -34,31 +35,31 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-const PRESENT: u8 = 0x01;
-const REPLACED: u8 = 0x02;
-const CHANGES: u8 = 0x03;
-pub(super) const MARKS: u8 = 0x07;
+const PRESENT: Frozen<u8> = 0x01;
+const REPLACED: Frozen<u8> = 0x02;
+const CHANGES: Frozen<u8> = 0x03;
+pub(super) const MARKS: Frozen<u8> = 0x07;
 
 /// Bytes that an entry of the state takes besides its key and value.
-const ENTRY_BYTES: u64 = 200;
+const ENTRY_BYTES: Frozen<u64> = 200;
 
 /// Changes that each operation removes from the history, if they are not needed any more.
-const MIN_REMOVED: usize = 16;
+const MIN_REMOVED: Frozen<usize> = 16;
 
 /// How far a revision may be in the future for a read to wait for it.
-const MAX_AWAITED_REVISIONS: u64 = 1_000;
+const MAX_AWAITED_REVISIONS: Frozen<u64> = 1_000;
 
 /// The last two revisions at which the history had grown by another quarter of its maximum size.
 /// Every idle watch waits for a write to this entry, so it wakes up and advances before the history
 /// that it needs is deleted.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
-struct Marks {
+struct WatchWakeups {
     earlier: u64,
     latest: u64,
 }
 
-impl Marks {
-    fn of(snapshot: &RawSnapshot<'_>) -> Marks {
+impl WatchWakeups {
+    fn of(snapshot: &RawSnapshot<'_>) -> WatchWakeups {
         snapshot
             .get(&[MARKS])
             .and_then(|value| wire::decode(&value.read(), 16).ok())
@@ -295,7 +296,7 @@ pub(super) fn changed_in<'v, 'a>(
 }
 
 /// The entries that a read can wait on until the store has a revision. Reaching the revision writes
-/// its changes, and raising the store past the revision writes the [`Marks`].
+/// its changes, and raising the store past the revision writes the [`WatchWakeups`].
 fn changes_of(revision: u64) -> Vec<KeyRange> {
     vec![KeyRange::prefix(key_in(CHANGES, &[&revision.to_be_bytes()])), KeyRange::single([MARKS])]
 }
@@ -357,7 +358,7 @@ pub(super) struct Circumstances {
 }
 
 impl Circumstances {
-    const BYTES: usize = 12;
+    const BYTES: Frozen<usize> = 12;
 
     /// Returns `None` before the switch to protocol version 4. Every write calls this, so we encode
     /// by hand to avoid the buffer of [`wire::encode`].
@@ -495,7 +496,7 @@ pub(super) fn raise(data: &mut RawData<'_>, summary: &mut StoreSummary, revision
         summary.revision = revision;
         summary.first = revision;
         summary.unmarked_bytes = 0;
-        data.put(&[MARKS], wire::encode(&Marks { earlier: revision, latest: revision }));
+        data.put(&[MARKS], wire::encode(&WatchWakeups { earlier: revision, latest: revision }));
     }
 }
 
@@ -519,7 +520,10 @@ pub(super) fn remove_old_changes(
 ) {
     let added_bytes = summary.history_bytes.saturating_sub(before.history_bytes);
     if summary.unmarked_bytes > context.space.history / 4 {
-        let marks = Marks { earlier: Marks::of(&data.snapshot()).latest, latest: summary.revision };
+        let marks = WatchWakeups {
+            earlier: WatchWakeups::of(&data.snapshot()).latest,
+            latest: summary.revision,
+        };
         data.put(&[MARKS], wire::encode(&marks));
         summary.unmarked_bytes = 0;
     }

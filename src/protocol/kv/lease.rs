@@ -13,6 +13,7 @@ use super::usage::{self, LEASE_BYTES, Usage};
 use crate::LeaseId;
 use crate::limits::{LIMITED_LEASES, LIMITED_TTL, LimitError, MAX_TTL};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{ClientId, Span, Timestamp};
 use quorate_core::wire::{self, Blob};
 use quorate_state::RawContext;
@@ -21,31 +22,31 @@ use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
 use quorate_state::work::{BRANCH, CAP, KEY_BYTE, STALE_BRANCH, Work};
 
-const LEASES: u8 = 0x04;
-const KEYS: u8 = 0x05;
+const LEASES: Frozen<u8> = 0x04;
+const KEYS: Frozen<u8> = 0x05;
 
 /// The shortest time to live.
-pub const MIN_TTL: Span = Span::seconds(2);
+pub const MIN_TTL: Frozen<Span> = Span::seconds(2);
 
 /// The maximum weight of a lease for a client with the lowest cap. A lease's weight bounds the work
 /// of its expiry. This allows 1,000 keys of 100 bytes on the deepest possible paths of the tree.
-const LIMITED_WEIGHT: Work = CAP.times(5);
+const LIMITED_WEIGHT: Frozen<Work> = CAP.times(5);
 
 /// The maximum weight of a lease for any client. Revoking a lease returns its keys, and up to this
 /// weight they fit into a result of the default size.
-const MAX_WEIGHT: Work = CAP.times(60);
+const MAX_WEIGHT: Frozen<Work> = CAP.times(60);
 
 /// The weight of a lease without keys. It covers the entries and branches that an expiry changes
 /// only once.
-pub(super) const EMPTY_WEIGHT: Work = Work(200_000);
+pub(super) const EMPTY_WEIGHT: Frozen<Work> = Work(200_000);
 
 /// The weight of a key besides its bytes: four writes, the branches above the key and within the
 /// revision after it, and its owner's usage.
-const KEY_WEIGHT: Work = Work(42_000);
+const KEY_WEIGHT: Frozen<Work> = Work(42_000);
 
 /// The weight of one byte of a value. The expiry counts each byte only twice, but we weigh it more
 /// so that the values of a lease alone cannot take more than one [`CAP`].
-const VALUE_BYTE_WEIGHT: Work = Work(10);
+const VALUE_BYTE_WEIGHT: Frozen<Work> = Work(10);
 
 /// A lease, as encoded in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

@@ -3,30 +3,31 @@
 
 use crate::LeaseId;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::Span;
 
 /// Maximum bytes of a key.
-pub const MAX_KEY_BYTES: usize = 4 << 10;
+pub const MAX_KEY_BYTES: Frozen<usize> = 4 << 10;
 
 /// Maximum bytes of a key that a client without all rights writes. Long keys can make the tree deep
 /// for everyone.
-pub const LIMITED_KEY_BYTES: usize = 1_000;
+pub const LIMITED_KEY_BYTES: Frozen<usize> = 1_000;
 
 /// Maximum bytes of a value that a client without all rights writes.
-pub const LIMITED_VALUE_BYTES: usize = 1 << 20;
+pub const LIMITED_VALUE_BYTES: Frozen<usize> = 1 << 20;
 
 /// Maximum leases of a client without all rights.
-pub const LIMITED_LEASES: u64 = 10_000;
+pub const LIMITED_LEASES: Frozen<u64> = 10_000;
 
 /// The longest time to live for a client without all rights. After such a client is revoked, its
 /// leases can live on for this long.
-pub const LIMITED_TTL: Span = Span::seconds(24 * 3_600);
+pub const LIMITED_TTL: Frozen<Span> = Span::seconds(24 * 3_600);
 
 /// The longest time to live, as in etcd.
-pub const MAX_TTL: Span = Span::seconds(9_000_000_000);
+pub const MAX_TTL: Frozen<Span> = Span::seconds(9_000_000_000);
 
 /// Bytes of a result that are reserved for everything but one value.
-const RESULT_OVERHEAD_BYTES: u64 = 64 << 10;
+const RESULT_OVERHEAD_BYTES: Frozen<u64> = 64 << 10;
 
 /// Maximum bytes of a value that a client with all rights writes. It must fit into a result.
 pub fn max_value_bytes(result_bytes: u64) -> usize {

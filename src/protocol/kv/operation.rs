@@ -8,7 +8,8 @@ use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
-use quorate_core::marked::Marked;
+use quorate_core::Frozen;
+use quorate_core::marked::MarkedValue;
 use quorate_core::types::{ClientId, Digest, Span};
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_state::rights::Touched;
@@ -16,20 +17,20 @@ use quorate_state::tree::KeyRange;
 use quorate_state::{Denial, Owner};
 
 /// Maximum bytes of all items that a range returns. A single larger item is allowed.
-pub const MAX_PAGE_BYTES: usize = 1 << 20;
+pub const MAX_PAGE_BYTES: Frozen<usize> = 1 << 20;
 
 /// Maximum actions and comparisons in one list of a transaction.
-pub const MAX_LIST: usize = 128;
+pub const MAX_LIST: Frozen<usize> = 128;
 
 /// Maximum actions and comparisons in a transaction.
-pub const MAX_ACTIONS: usize = 512;
+pub const MAX_ACTIONS: Frozen<usize> = 512;
 
 /// Maximum nested transactions.
-pub const MAX_BLOCKS: usize = 64;
+pub const MAX_BLOCKS: Frozen<usize> = 64;
 
 /// The highest revision that [`KvOperation::RaiseRevision`] accepts. It leaves room for later
 /// restores.
-pub const MAX_RAISED_REVISION: u64 = 1 << 50;
+pub const MAX_RAISED_REVISION: Frozen<u64> = 1 << 50;
 
 /// An operation of the key-value store.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -210,15 +211,15 @@ pub struct Put {
 impl Encode for Put {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Put { key, value, lease, returns_previous } = self;
-        (key, value.clone().map(Marked), lease, returns_previous).encode(encoder)
+        (key, value.clone().map(MarkedValue), lease, returns_previous).encode(encoder)
     }
 }
 
 impl<C> Decode<C> for Put {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Put, DecodeError> {
-        let (key, value, lease, returns_previous): (_, Option<Marked>, _, _) =
+        let (key, value, lease, returns_previous): (_, Option<MarkedValue>, _, _) =
             Decode::decode(decoder)?;
-        Ok(Put { key, value: value.map(|Marked(value)| value), lease, returns_previous })
+        Ok(Put { key, value: value.map(|MarkedValue(value)| value), lease, returns_previous })
     }
 }
 

@@ -6,11 +6,12 @@
 
 use crate::KvRefusal;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::wire::Blob;
 use quorate_state::{KeyRange, RawSnapshot};
 
 /// The first bytes of the entries in which release 0.7 keeps uploaded and installed modules.
-const MODULES: [u8; 2] = [0x0d, 0x0e];
+const MODULES: Frozen<[u8; 2]> = [0x0d, 0x0e];
 
 /// Why a call or an upload has no effect. The unused variants only keep the last one at its number.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -3,12 +3,13 @@
 use super::operation::{Item, KvOutcome, KvRefusal};
 use crate::LeaseId;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
 use quorate_state::data::{RawSnapshot, StoredValue};
 use quorate_state::tree::TreeValue;
 
-pub(super) const SUMMARY: u8 = 0x00;
+pub(super) const SUMMARY: Frozen<u8> = 0x00;
 
 /// The state of the whole store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -23,7 +24,7 @@ pub struct StoreSummary {
     pub history_bytes: u64,
     /// The number of leases.
     pub leases: u64,
-    /// Bytes added to the history since idle watches were last woken: see `history::Marks`.
+    /// Bytes added to the history since idle watches were last woken: see `history::WatchWakeups`.
     pub(super) unmarked_bytes: u64,
 }
 
@@ -93,7 +94,7 @@ pub struct KeyRecord<'a> {
 
 /// Bytes of a record before its value. The tree hashes a head of exactly this size apart from the
 /// rest, so it can reuse the digest that is already known for a large value (ID-8).
-const RECORD_BYTES: usize = quorate_state::tree::VALUE_HEAD_BYTES;
+const RECORD_BYTES: Frozen<usize> = quorate_state::tree::VALUE_HEAD_BYTES;
 
 impl<'a> KeyRecord<'a> {
     /// The record of a key that does not exist.

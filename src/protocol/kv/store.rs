@@ -5,6 +5,7 @@ use crate::{
     Action, KvOperation, KvOutcome, KvRefusal, KvResult, LeaseId, LeaseOperation, StoreSummary,
 };
 use crate::{amendments, consent, events, history, key_history, lease, operation, programs, usage};
+use quorate_core::Frozen;
 use quorate_core::types::ClientId;
 use quorate_state::rights::Touched;
 use quorate_state::stream::{self, Position, Topic};
@@ -16,11 +17,11 @@ use quorate_state::{
 };
 
 /// Bytes of the operation that renews a lease.
-const RENEWAL_BYTES: usize = 16;
+const RENEWAL_BYTES: Frozen<usize> = 16;
 
 /// A malformed operation counts as one action for this many bytes, because it may fail to decode at
 /// its very end.
-const BYTES_PER_MALFORMED_PART: usize = 32;
+const BYTES_PER_MALFORMED_PART: Frozen<usize> = 32;
 
 /// The key-value store.
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,6 +7,7 @@
 
 use super::operation::{KvOutcome, KvRefusal};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, MAX_BYTES};
 use quorate_state::data::{RawData, RawSnapshot};
@@ -16,11 +17,11 @@ use quorate_state::{KeyRange, Owner, RawContext};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
-const CLIENTS: u8 = 0x06;
-const PARTIES: u8 = 0x0c;
+const CLIENTS: Frozen<u8> = 0x06;
+const PARTIES: Frozen<u8> = 0x0c;
 
 /// Bytes that a lease counts against the limit of its client.
-pub const LEASE_BYTES: u64 = 200;
+pub const LEASE_BYTES: Frozen<u64> = 200;
 
 /// The usage of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]

@@ -17,11 +17,11 @@ use quorate_core::wire::{self, Malformed};
 use quorate_state::versions::{self, KEY_HISTORY};
 
 /// The version that an operation must be marked with.
-type Mark = Option<u16>;
+type VersionMark = Option<u16>;
 
 /// The mark of everything that version 3 already has. `None` sorts before every version, so `max`
 /// over the parts of an operation finds the newest version that the operation needs.
-const UNMARKED: Mark = None;
+const UNMARKED: VersionMark = None;
 
 impl KvOperation {
     /// Encodes the operation for a request or a query.
@@ -46,7 +46,7 @@ impl KvOperation {
         Ok(operation)
     }
 
-    fn since(&self) -> Mark {
+    fn since(&self) -> VersionMark {
         match self {
             KvOperation::History(_) => Some(KEY_HISTORY),
             KvOperation::Do(action) => action.since(),
@@ -79,14 +79,14 @@ impl KvOperation {
 }
 
 impl Block {
-    fn since(&self) -> Mark {
+    fn since(&self) -> VersionMark {
         let of_actions = self.then.iter().chain(&self.otherwise).filter_map(Action::since);
         self.compares.iter().filter_map(Compare::since).chain(of_actions).max()
     }
 }
 
 impl Action {
-    fn since(&self) -> Mark {
+    fn since(&self) -> VersionMark {
         match self {
             Action::Range(range) => range.since(),
             Action::Put(_) | Action::Delete(_) | Action::Nested(_) => UNMARKED,
@@ -95,7 +95,7 @@ impl Action {
 }
 
 impl Range {
-    fn since(&self) -> Mark {
+    fn since(&self) -> VersionMark {
         let of_content = match self.content {
             Content::Items | Content::Keys | Content::Count => UNMARKED,
         };
@@ -109,7 +109,7 @@ impl Range {
 }
 
 impl Compare {
-    fn since(&self) -> Mark {
+    fn since(&self) -> VersionMark {
         let of_target = match self.target {
             Target::Value(_)
             | Target::Version(_)

@@ -1,10 +1,11 @@
 //! Validates the addresses of replicas. The replicated state and `cluster.toml` both use these
 //! checks, so they accept the same addresses.
 
+use quorate_core::Frozen;
 use std::net::Ipv6Addr;
 
 /// Maximum bytes of a replica's address.
-const MAX_ADDRESS_BYTES: usize = 255;
+const MAX_ADDRESS_BYTES: Frozen<usize> = 255;
 
 /// Whether a text has the form `host:port`. Does not resolve the host.
 pub fn is_address(address: &str) -> bool {

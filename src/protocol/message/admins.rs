@@ -1,6 +1,7 @@
 //! The administrators of a cluster.
 
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::wire::List;
@@ -8,7 +9,7 @@ use quorate_state::Owner;
 use std::collections::BTreeSet;
 
 /// Maximum administrators of a cluster.
-pub const MAX_ADMINS: usize = quorate_state::policy::MAX_PARTIES;
+pub const MAX_ADMINS: Frozen<usize> = quorate_state::policy::MAX_PARTIES;
 
 /// The administrators, who approve changes (GV-1).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]

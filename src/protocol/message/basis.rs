@@ -4,6 +4,7 @@
 use super::describe::quote;
 use super::proposal::{Change, ChangeProposal, ClientChange};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::ClusterId;
 use quorate_core::name::Name;
 use quorate_core::types::{Digest, ReplicaId};
@@ -14,7 +15,7 @@ use std::fmt;
 /// A proposal becomes stale, and can no longer be executed, once more than this many changes to the
 /// cluster were made after it was written. The replicated state remembers only this many changes,
 /// so it cannot tell whether the changes that it has forgotten affect the proposal.
-pub const MAX_LATER_CHANGES: u64 = 256;
+pub const MAX_LATER_CHANGES: Frozen<u64> = 256;
 
 /// A point in the history of a cluster's changes. Each proposal names the point at which it was
 /// written, so that replicas can tell what has changed since then.

@@ -2,6 +2,7 @@
 
 use super::bodies::{NextKey, Request, TimerReport};
 use super::command::Command;
+use quorate_core::Frozen;
 pub use quorate_pbft::NULL;
 use quorate_pbft::Signed;
 
@@ -67,8 +68,9 @@ impl Lane {
     pub const ALL: [Lane; 2] = [Lane::Control, Lane::Data];
 
     /// The largest ordinary operation that may use the control lane. We chose the size of an
-    /// operation that grants a lease, so that such operations just fit.
-    const MAX_CONTROL_BYTES: usize = 24;
+    /// operation that grants a lease, so that such operations just fit. The lane decides a client's
+    /// debt in the replicated state.
+    const MAX_CONTROL_BYTES: Frozen<usize> = 24;
 
     /// The lane of a request with these operations.
     pub fn of(operations: &[Blob]) -> Lane {

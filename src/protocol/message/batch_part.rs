@@ -4,8 +4,8 @@
 //! part cannot be cloned, and checking it consumes it, so no part can count twice. There is
 //! therefore no [`VerifiedBatch`] before every item has been checked.
 
+use super::drop_reason::DropReason;
 use super::epoch::ActiveEpoch;
-use super::reject::Reject;
 use super::verified_batch::{BatchVerdict, UnverifiedBatch, VerifiedBatch};
 use super::verify::Verifier;
 use quorate_core::crypto::Scheme;
@@ -27,7 +27,7 @@ struct Whole {
     /// checked.
     epoch: Arc<ActiveEpoch>,
     /// The number of unchecked items, or why the batch is invalid.
-    unchecked: Mutex<Result<usize, Reject>>,
+    unchecked: Mutex<Result<usize, DropReason>>,
 }
 
 impl<S: Scheme> Verifier<S> {

@@ -1,9 +1,10 @@
 //! The signed bodies beside those of PBFT: requests, announcements, reports and receipts.
 
+use super::drop_reason::DropReason;
 use super::epoch::ActiveEpoch;
-use super::reject::Reject;
 use super::verify::check_body;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::{self, Check, PublicKey, SigningDomain, Tag};
 use quorate_core::name::Name;
 use quorate_core::operations::Operations;
@@ -119,7 +120,7 @@ pub struct NextKey {
 }
 
 /// Maximum timers in a report.
-pub const MAX_REPORTED_TIMERS: usize = 256;
+pub const MAX_REPORTED_TIMERS: Frozen<usize> = 256;
 
 /// A report that a replica makes from its own clocks. It says that timers in the replicated state
 /// have expired (TM-2), or that the cluster's agreed time is too far in the future (TM-6).
@@ -260,13 +261,13 @@ macro_rules! signable {
             const TAG: Tag = *$tag;
 
             type Context = ActiveEpoch;
-            type Error = Reject;
+            type Error = DropReason;
 
             fn check(
                 signed: &Signed<$type>,
                 epoch: &ActiveEpoch,
                 signatures: &mut Vec<Check>,
-            ) -> Result<(), Reject> {
+            ) -> Result<(), DropReason> {
                 check_body(signed, epoch, signatures)
             }
             $(

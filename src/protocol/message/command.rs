@@ -8,13 +8,14 @@ pub use super::admins::MAX_ADMINS;
 
 use super::admins::Admins;
 use super::basis::{Basis, Staleness};
+use super::drop_reason::DropReason;
 use super::epoch::{Configuration, Contact, Member};
 use super::parameters::Parameters;
 use super::proposal::{
     Applied, MAX_CHANGES, ProposalId, ProposalStanding, ProposalStatus, SignedProposal,
 };
-use super::reject::Reject;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::{Check, ClusterId, PublicKey};
 use quorate_core::name::Name;
 use quorate_core::types::{ReplicaId, Seq, Span, Timestamp};
@@ -22,15 +23,15 @@ use quorate_core::wire::{self, Blob, List};
 use quorate_state::{ClientRefusal, Owner, PolicyRefusal, Protection};
 
 /// An operation that begins with these bytes is a command.
-const PREFIX: &[u8; 16] = b"quorate1 command";
+const PREFIX: Frozen<&[u8; 16]> = b"quorate1 command";
 
 /// The maximum size of a command. It is large enough for a change of a client's rights, which
 /// states both the previous and the new rights, even if both have the maximum size.
-pub const MAX_COMMAND_BYTES: usize = 44 << 10;
+pub const MAX_COMMAND_BYTES: Frozen<usize> = 44 << 10;
 
 /// The maximum number of signatures in a command: one vote for each administrator, and for each
 /// change the five signatures with which a new party proves that it holds its keys.
-pub(super) const MAX_COMMAND_SIGNATURES: usize = MAX_ADMINS + 5 * MAX_CHANGES;
+pub(super) const MAX_COMMAND_SIGNATURES: Frozen<usize> = MAX_ADMINS + 5 * MAX_CHANGES;
 
 /// A replica that was admitted, and is not a member yet.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -257,7 +258,7 @@ impl Command {
 
     /// Checks that the command is well formed, and returns the signatures that the caller must
     /// still verify.
-    pub(super) fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
+    pub(super) fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, DropReason> {
         match self {
             Command::Vote(signed) => signed.checks(cluster),
             Command::RevokeSelf(_) | Command::Overview | Command::Show(_) | Command::Policies => {

@@ -2,14 +2,15 @@
 
 use super::batch::{Batch, ItemKey};
 use super::bodies::{Confirmation, NextKey, ReceiptBody, Request, TimerReport};
+use super::drop_reason::DropReason;
 use super::epoch::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use super::ledger::{LedgerQuery, LedgerResponse};
 use super::packed_new_view::{self, PackedNewView};
-use super::reject::Reject;
-use super::stream::{Grant, Page};
+use super::stream::{Page, WatchCredit};
 use super::transport::{Marker, Offer};
 use super::verified_batch::Proposed;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{
     ClientId, Digest, Epoch, Instant, Nonce, ReplicaId, RequestNumber, Seq, SessionId, View,
 };
@@ -18,7 +19,7 @@ use quorate_pbft::{
     Checkpoint, CheckpointCertificate, Commit, CommitCertificate, Evidence, NewView, PrePrepare,
     Prepare, Signed, StartAnswer, Verified, VerifiedStartAnswer, ViewChange,
 };
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 use quorate_state::tree::{Part, Path};
 
 /// A message from one replica to another, not verified yet.
@@ -73,7 +74,7 @@ pub enum PeerMessage {
 }
 
 /// The index of [`PeerMessage::EpochProofs`] in an encoded message.
-const EPOCH_PROOFS_INDEX: u32 = 19;
+const EPOCH_PROOFS_INDEX: Frozen<u32> = 19;
 
 impl PeerMessage {
     /// Encodes the message for replicas in this epoch, in the uncompressed form that every protocol
@@ -100,8 +101,8 @@ impl PeerMessage {
 
     /// Decodes a frame of any epoch, for tests. Do not use this for frames from peers, because it
     /// does not apply the epoch's size limits when it unpacks a compressed new-view.
-    pub fn from_trusted_frame(frame: &[u8]) -> Result<(Epoch, PeerMessage), Reject> {
-        let (epoch, message) = PeerMessage::split_frame(frame).ok_or(Reject::Malformed)?;
+    pub fn from_trusted_frame(frame: &[u8]) -> Result<(Epoch, PeerMessage), DropReason> {
+        let (epoch, message) = PeerMessage::split_frame(frame).ok_or(DropReason::Malformed)?;
         let message = match message.strip_prefix(&packed_new_view::TAG) {
             Some(packed) => PeerMessage::unpack(packed, wire::MAX_BYTES)?,
             None => decode(message)?,
@@ -110,7 +111,10 @@ impl PeerMessage {
     }
 
     /// Decodes a message of this epoch.
-    pub(super) fn decode_in(epoch: &ActiveEpoch, message: &[u8]) -> Result<PeerMessage, Reject> {
+    pub(super) fn decode_in(
+        epoch: &ActiveEpoch,
+        message: &[u8],
+    ) -> Result<PeerMessage, DropReason> {
         match message.strip_prefix(&packed_new_view::TAG) {
             Some(packed) if epoch.packs_new_views() => {
                 PeerMessage::unpack(packed, PackedNewView::max_unpacked_bytes(packed.len(), epoch))
@@ -119,7 +123,7 @@ impl PeerMessage {
         }
     }
 
-    fn unpack(packed: &[u8], max_bytes: usize) -> Result<PeerMessage, Reject> {
+    fn unpack(packed: &[u8], max_bytes: usize) -> Result<PeerMessage, DropReason> {
         decode::<PackedNewView>(packed)?.unpack(max_bytes).map(PeerMessage::NewView)
     }
 
@@ -155,8 +159,8 @@ impl PeerMessage {
     }
 }
 
-fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, Reject> {
-    wire::decode(bytes, wire::MAX_BYTES).map_err(|_| Reject::Malformed)
+fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, DropReason> {
+    wire::decode(bytes, wire::MAX_BYTES).map_err(|_| DropReason::Malformed)
 }
 
 /// A verified [`PeerMessage`]. Rules that need state are not checked yet.
@@ -268,7 +272,7 @@ pub enum ClientMessage {
     /// A quorum read (RD-2), with a number that the client chooses.
     Read(RequestNumber, Blob),
     /// Asks how far the replica has executed. A client process needs this to open a session,
-    /// because each session's id contains a recent sequence number, called `born` (CL-16).
+    /// because each session's id contains a recent sequence number, called `valid_from` (CL-16).
     Session(Nonce),
     /// Asks for a receipt for the operation with this number (CL-11).
     Receipt(SessionId, RequestNumber),
@@ -282,7 +286,7 @@ pub enum ClientMessage {
     /// Asks for records of a snapshot or ledger (LG-1).
     Ledger(Nonce, LedgerQuery),
     /// Starts the stream of a watch's events, or allows that stream to send more bytes (RD-12).
-    Grant(Grant),
+    Credit(WatchCredit),
     /// Ends the stream of the watch with this number.
     CancelWatch(RequestNumber),
 }
@@ -298,7 +302,7 @@ pub enum VerifiedClientMessage {
     Confirm(Nonce),
     Marker(Instant, SessionId),
     Ledger(Nonce, LedgerQuery),
-    Grant(Grant),
+    Credit(WatchCredit),
     CancelWatch(RequestNumber),
 }
 
@@ -324,9 +328,10 @@ pub enum ToClient {
     NotReady(RequestNumber),
     /// The replica refuses the request in this epoch (CL-12). If the reason is expiry, the refusal
     /// also applies to all earlier operations of the session.
-    Refused(Epoch, RequestNumber, Refusal),
+    Refused(Epoch, RequestNumber, SessionRefusal),
     /// Tells a client process how far the replica has executed. The process needs this to open a
-    /// session, because each session's id contains a recent sequence number, called `born` (CL-16).
+    /// session, because each session's id contains a recent sequence number, called `valid_from`
+    /// (CL-16).
     Session {
         /// The nonce of the query.
         nonce: Nonce,
@@ -334,9 +339,10 @@ pub enum ToClient {
         epoch: Epoch,
         /// The last executed sequence number.
         executed: Seq,
-        /// The client should choose a `born` above this sequence number. When replicas evict one of
-        /// a client's sessions, they stop accepting new sessions with the same or a lower `born`. A
-        /// session with too low a `born` could therefore be refused after the next eviction.
+        /// The client should choose a `valid_from` above this sequence number. When replicas evict
+        /// one of a client's sessions, they stop accepting new sessions with the same or a lower
+        /// `valid_from`. A session with too low a `valid_from` could therefore be refused after the
+        /// next eviction.
         bound: Seq,
         /// The replica's view, from which the client derives the primary.
         view: View,
@@ -407,5 +413,5 @@ pub enum ReplyOutcome {
     /// It was executed, with this result.
     Executed(Blob),
     /// It was not executed, for this reason.
-    Refused(Refusal),
+    Refused(SessionRefusal),
 }

@@ -13,6 +13,7 @@ use super::genesis::VerifiedGenesis;
 use super::parameters::Parameters;
 use super::version;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::{ClusterId, PublicKey, SigningDomain};
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Seq};
@@ -25,14 +26,14 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 /// The key of the configuration in the protocol's part of the state.
-pub const CONFIGURATION: &[u8] = b"configuration";
+pub const CONFIGURATION: Frozen<&[u8]> = b"configuration";
 
 /// The key of the protocol's own data in the state.
-pub const PROTOCOL: &[u8] = b"protocol";
+pub const PROTOCOL: Frozen<&[u8]> = b"protocol";
 
 /// The first protocol version in which a configuration's record (its bytes in the state) may have
 /// further fields after the encoded [`Configuration`].
-const FIRST_WITH_FURTHER_FIELDS: u16 = 4;
+const FIRST_WITH_FURTHER_FIELDS: Frozen<u16> = 4;
 
 /// A member of an epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

@@ -3,10 +3,10 @@
 //! All nodes have the same genesis. Its digest is the id of the cluster.
 
 use super::admins::Admins;
+use super::drop_reason::DropReason;
 use super::epoch::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use super::origin::Origin;
 use super::parameters::Parameters;
-use super::reject::Reject;
 use super::verify::Verifier;
 use bincode::{Decode, Encode};
 use quorate_core::crypto::{BadKey, ClusterId, PublicKey, Scheme};
@@ -261,7 +261,7 @@ impl VerifiedGenesis {
         self: &Arc<Self>,
         epoch_proofs: Vec<EpochProof>,
         scheme: impl Scheme,
-    ) -> Result<Arc<VerifiedGenesis>, Reject> {
+    ) -> Result<Arc<VerifiedGenesis>, DropReason> {
         let chain = Verifier::new(Arc::clone(self), scheme).chain(epoch_proofs)?;
         let proven = chain.into_iter().map(|link| {
             let record = link.epoch_proof.proved_record().expect("it was just verified");

@@ -6,6 +6,7 @@
 //! authenticate a request by comparing its fingerprint.
 
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::{
     Check, ClusterId, PublicKey, Signature, Signer, SigningDomain, statement,
 };
@@ -16,7 +17,7 @@ use quorate_state::{Owner, Rights};
 
 /// The signing domain for requests that cannot name a cluster id, because they are written before
 /// the cluster exists or without access to its cluster file.
-const NO_CLUSTER: SigningDomain = SigningDomain(Digest([0; 32]));
+const NO_CLUSTER: Frozen<SigningDomain> = SigningDomain(Digest([0; 32]));
 
 const UNSIGNED: Signature = Signature([0; 64]);
 

@@ -3,6 +3,7 @@
 use super::batch::Batch;
 use super::epoch::EpochProof;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{Epoch, Seq};
 use quorate_core::wire::List;
 use quorate_pbft::{CheckpointCertificate, CommitCertificate, PreparedCertificate};
@@ -30,7 +31,7 @@ pub enum LedgerRecord {
 }
 
 /// The approximate size of one part of a state in a response to a client.
-pub const LEDGER_PART_BYTES: usize = 512 << 10;
+pub const LEDGER_PART_BYTES: Frozen<usize> = 512 << 10;
 
 /// A client's query for records. If the client does not know the epoch of these records yet, the
 /// replica answers with the missing epoch proofs instead.

@@ -17,6 +17,7 @@ mod batch_part;
 pub mod bodies;
 pub mod command;
 pub mod describe;
+mod drop_reason;
 mod envelope;
 pub mod epoch;
 mod evidence;
@@ -28,7 +29,6 @@ pub mod origin;
 mod packed_new_view;
 pub mod parameters;
 pub mod proposal;
-mod reject;
 pub mod response;
 pub mod stream;
 mod time_shares;
@@ -49,6 +49,7 @@ pub use bodies::{
 pub use command::{
     Command, CommandRefusal, CommandResult, Learner, NextMember, Overview, Response,
 };
+pub use drop_reason::DropReason;
 pub use envelope::{
     ClientMessage, Fetch, PeerMessage, Reply, ReplyOutcome, SlotStatus, StatusMessage, ToClient,
     VerifiedClientMessage, VerifiedPeerMessage,
@@ -70,7 +71,6 @@ pub use quorate_pbft::{
     Evidence, NewView, PrePrepare, Prepare, PreparedCertificate, Signable, Signed, SignedVote,
     StartAnswer, Verified, VerifiedStartAnswer, ViewChange, Vote, VoteId, VoteKind, new_view,
 };
-pub use reject::Reject;
 pub use response::ResponseHead;
 pub use time_shares::TimeShares;
 pub use transport::{Marker, Offer};

@@ -15,15 +15,17 @@
 //! verifies it like any other. So a mistake here can lose a message, but cannot forge one.
 
 use crate::{
-    ActiveEpoch, Endorsement, NewView, PrePrepare, PreparedCertificate, Reject, Signed, ViewChange,
+    ActiveEpoch, DropReason, Endorsement, NewView, PrePrepare, PreparedCertificate, Signed,
+    ViewChange,
 };
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::wire::{self, Blob, List};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Marks a packed new-view. The tag takes the place where other messages encode the index of their
 /// enum variant, and as a number it is far above all valid indices.
-pub(crate) const TAG: [u8; 4] = *b"pack";
+pub(crate) const TAG: Frozen<[u8; 4]> = *b"pack";
 
 #[derive(Encode, Decode)]
 pub(crate) struct PackedNewView {
@@ -78,10 +80,10 @@ impl PackedNewView {
     }
 
     /// Rebuilds the new-view, and gives up as soon as its encoding would exceed `max_bytes`.
-    pub(crate) fn unpack(&self, max_bytes: usize) -> Result<Signed<NewView>, Reject> {
+    pub(crate) fn unpack(&self, max_bytes: usize) -> Result<Signed<NewView>, DropReason> {
         let mut bytes_left = max_bytes;
-        let mut reserve = |bytes: usize| -> Result<(), Reject> {
-            bytes_left = bytes_left.checked_sub(bytes).ok_or(Reject::TooLarge)?;
+        let mut reserve = |bytes: usize| -> Result<(), DropReason> {
+            bytes_left = bytes_left.checked_sub(bytes).ok_or(DropReason::TooLarge)?;
             Ok(())
         };
         reserve(wire::size(&self.outline))?;
@@ -120,25 +122,25 @@ impl Table {
 
     /// Splits the bitmap into exactly `count` rows of at least one byte each. The sender must thus
     /// transmit a bit for each cell that we examine, so a small message cannot cause much work.
-    fn rows(&self, count: usize) -> Result<impl Iterator<Item = &[u8]>, Reject> {
+    fn rows(&self, count: usize) -> Result<impl Iterator<Item = &[u8]>, DropReason> {
         let row_bytes = self.signatures.len().div_ceil(8);
         if row_bytes == 0 || count.checked_mul(row_bytes) != Some(self.rows.len()) {
-            return Err(Reject::Malformed);
+            return Err(DropReason::Malformed);
         }
         Ok(self.rows.chunks_exact(row_bytes))
     }
 
     /// The certificate with the signatures that a row marks; none if it marks nothing.
-    fn certificate(&self, row: &[u8]) -> Result<Option<PreparedCertificate>, Reject> {
+    fn certificate(&self, row: &[u8]) -> Result<Option<PreparedCertificate>, DropReason> {
         let is_marked = |column: &usize| row[column / 8] & (1 << (column % 8)) != 0;
         let mut signatures = Vec::new();
         for column in (0..8 * row.len()).filter(is_marked) {
-            signatures.push(*self.signatures.get(column).ok_or(Reject::Malformed)?);
+            signatures.push(*self.signatures.get(column).ok_or(DropReason::Malformed)?);
         }
         if signatures.is_empty() {
             return Ok(None);
         }
         let certificate = PreparedCertificate::from_signatures(self.proposal, signatures);
-        certificate.ok_or(Reject::Malformed).map(Some)
+        certificate.ok_or(DropReason::Malformed).map(Some)
     }
 }

@@ -9,10 +9,11 @@
 use super::admins::{Admins, MAX_ADMINS};
 use super::basis::{Basis, Staleness};
 use super::command::CommandRefusal;
+use super::drop_reason::DropReason;
 use super::key_requests::{AdminRequest, ClientRequest, PartyRequest};
 use super::parameters::Parameters;
-use super::reject::Reject;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::{Check, ClusterId, PublicKey, Signature, Signer, statement};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Span, Timestamp};
@@ -23,17 +24,17 @@ use std::fmt;
 
 /// The maximum number of changes in a proposal, not counting changes of a client's rights. The
 /// limit is low because each change may contain signatures that every replica must verify.
-pub const MAX_CHANGES: usize = 4;
+pub const MAX_CHANGES: Frozen<usize> = 4;
 
 /// The maximum number of changes to clients' rights in a proposal. The limit allows one proposal to
 /// set a policy and also grant rights to every party that the policy names.
-pub const MAX_RIGHTS_CHANGES: usize = MAX_ADMINS;
+pub const MAX_RIGHTS_CHANGES: Frozen<usize> = MAX_ADMINS;
 
 /// How many of each proposer's latest proposals the replicated state keeps (GV-3).
-pub const KEPT_PROPOSALS: u64 = 16;
+pub const KEPT_PROPOSALS: Frozen<u64> = 16;
 
 /// Maximum time from the submission of a proposal to its expiry.
-pub const MAX_LIFETIME: Span = Span::seconds(30 * 24 * 3600);
+pub const MAX_LIFETIME: Frozen<Span> = Span::seconds(30 * 24 * 3600);
 
 /// Names a proposal, as in `acme/7`.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -302,23 +303,23 @@ impl SignedProposal {
 
     /// Checks that the proposal is well formed, and returns the signatures that the caller must
     /// still verify.
-    pub fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, Reject> {
+    pub fn checks(&self, cluster: &ClusterId) -> Result<Vec<Check>, DropReason> {
         let SignedProposal { proposal, votes } = self;
         let ChangeProposal { id, admins, changes, .. } = proposal;
         if admins.keys.len() > MAX_ADMINS || proposal.has_too_many_changes() {
-            return Err(Reject::TooLarge);
+            return Err(DropReason::TooLarge);
         }
         let is_well_formed = !changes.is_empty()
             && admins.names.len() == admins.keys.len()
             && admins.position(&id.proposer).is_some()
             && votes.windows(2).all(|pair| pair[0].admin < pair[1].admin);
         if !is_well_formed {
-            return Err(Reject::Malformed);
+            return Err(DropReason::Malformed);
         }
         let digest = proposal.digest();
         let mut checks = Vec::new();
         for AdminVote { admin, verdict, signature } in votes {
-            let key = *admins.keys.get(usize::from(*admin)).ok_or(Reject::Malformed)?;
+            let key = *admins.keys.get(usize::from(*admin)).ok_or(DropReason::Malformed)?;
             checks.push(Check {
                 key,
                 statement: verdict.statement(cluster, digest),

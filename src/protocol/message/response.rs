@@ -3,25 +3,26 @@
 
 use crate::stream::{MAX_CREDIT, StreamId};
 use crate::verify::MAX_EPOCH_PROOFS;
-use crate::{Parameters, Reject};
+use crate::{DropReason, Parameters};
 use bincode::Decode;
+use quorate_core::Frozen;
 use quorate_core::types::{ClientId, Committee, Nonce, RequestNumber};
 use quorate_core::wire::{self, Malformed};
 
 /// A replica stops adding batches to its response to a ledger query once the response has this many
 /// bytes.
-pub const LEDGER_BATCHES_BYTES: usize = 1 << 20;
+pub const LEDGER_BATCHES_BYTES: Frozen<usize> = 1 << 20;
 
 /// Bytes reserved for the small fields of a response, such as certificates.
-const SLACK_BYTES: u64 = 128 << 10;
+const SLACK_BYTES: Frozen<u64> = 128 << 10;
 
 /// An upper bound for the bytes that each member adds to an epoch proof with its name, keys,
 /// address and signature.
-const EPOCH_PROOF_BYTES_PER_MEMBER: u64 = 1 << 10;
+const EPOCH_PROOF_BYTES_PER_MEMBER: Frozen<u64> = 1 << 10;
 
 /// The maximum number of bytes that later protocol versions may append to the configuration in an
 /// epoch proof (EP-22).
-const MAX_FURTHER_BYTES: usize = 4 << 10;
+const MAX_FURTHER_BYTES: Frozen<usize> = 4 << 10;
 
 /// The kind of a [`ToClient`](crate::ToClient), and the fields that say what it responds to.
 ///
@@ -51,12 +52,15 @@ impl ResponseHead {
     }
 }
 
-impl Reject {
+impl DropReason {
     /// Whether this reason means that a response contained a forged signature, certificate or
     /// proof. A correct replica may be late, behind or in another epoch, but it never sends a
     /// forgery.
     pub fn is_forgery(self) -> bool {
-        matches!(self, Reject::BadSignature | Reject::BadCertificate | Reject::BadEpochProof)
+        matches!(
+            self,
+            DropReason::BadSignature | DropReason::BadCertificate | DropReason::BadEpochProof
+        )
     }
 }
 

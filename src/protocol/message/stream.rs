@@ -1,28 +1,29 @@
 //! The messages of watches (RD-8, RD-12, RD-13). Each replica sends a watch's events to the client
-//! as a **stream** of **pages**. For flow control, the client sends **grants** of **credit**, which
+//! as a **stream** of **pages**. For flow control, the client grants **credit**, which
 //! is the number of bytes that the stream may still send.
 
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{Digest, Epoch, RequestNumber, Span};
 use quorate_core::wire::{Blob, List};
 use quorate_state::stream::{Position, Topic};
 
 /// The maximum flow-control credit of a stream of watch events. The credit is the number of bytes
 /// that the replica is allowed to send beyond those that the client has already received.
-pub const MAX_CREDIT: u64 = 1 << 20;
+pub const MAX_CREDIT: Frozen<u64> = 1 << 20;
 
 /// A replica forgets a stream of watch events if the client has sent no flow-control message
-/// (`Grant`) for it for this long.
+/// (`WatchCredit`) for it for this long.
 pub const STREAM_LIFETIME: Span = Span::seconds(10);
 
 /// Events up to this size are sent in full by every replica. Larger events are sent in full only by
 /// `f + 1` replicas that the client chooses (the carriers), while the other replicas send a digest
 /// (RD-13).
-pub const MAX_INLINE_BYTES: usize = 256;
+pub const MAX_INLINE_BYTES: Frozen<usize> = 256;
 
 /// For flow control, each event counts as this many bytes in addition to its own size. This
 /// approximates the memory overhead of storing the event in the client.
-const EVENT_OVERHEAD: u64 = 128;
+const EVENT_OVERHEAD: Frozen<u64> = 128;
 
 /// Identifies a stream among those that one replica sends to one client process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
@@ -37,7 +38,7 @@ pub struct StreamId {
 /// A client's message that starts a stream of watch events, or gives the stream credit to send more
 /// bytes. Repeating a grant has no further effect.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-pub struct Grant {
+pub struct WatchCredit {
     pub stream: StreamId,
     pub topic: Topic,
     /// The client needs nothing before this position.

@@ -3,6 +3,7 @@
 use crate::batch::ItemKey;
 use crate::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, ToClient, version};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{Committee, Instant, Seq, Span};
 use quorate_core::wire::{List, Priority};
 
@@ -19,7 +20,7 @@ const MAX_EXTENSION: Span = Span::seconds(20);
 
 /// Maximum items in an `Offer`, the message in which a backup tells the primary which unproposed
 /// requests it holds.
-pub const MAX_OFFERED: usize = 256;
+pub const MAX_OFFERED: Frozen<usize> = 256;
 
 /// Returns how long the slowest supported link needs for this many bytes.
 pub fn transfer_time(bytes: u64) -> Span {

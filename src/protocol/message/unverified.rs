@@ -5,8 +5,8 @@
 //! other rules, on any thread. Then [`Verifier::verify_messages`] checks the signatures and
 //! releases the messages.
 
+use super::drop_reason::DropReason;
 use super::envelope::{VerifiedClientMessage, VerifiedPeerMessage};
-use super::reject::Reject;
 use super::verify::Verifier;
 use quorate_core::crypto::{Check, Scheme};
 use quorate_core::sync::Mutex;
@@ -54,7 +54,7 @@ impl Scheme for SignatureCollector {
 
 impl<S: Scheme> Verifier<S> {
     /// Decodes a replica's message, and checks everything but its signatures.
-    pub fn decode_peer(&self, frame: &[u8]) -> Result<UnverifiedMessage, Reject> {
+    pub fn decode_peer(&self, frame: &[u8]) -> Result<UnverifiedMessage, DropReason> {
         self.decode(frame, |verifier, bytes| {
             let (epoch, message) = verifier.peer_frame(bytes)?;
             Ok(ReceivedMessage::Peer(epoch, Box::new(message)))
@@ -62,7 +62,7 @@ impl<S: Scheme> Verifier<S> {
     }
 
     /// Decodes a client's message, and checks everything but its signatures.
-    pub fn decode_client(&self, frame: &[u8]) -> Result<UnverifiedMessage, Reject> {
+    pub fn decode_client(&self, frame: &[u8]) -> Result<UnverifiedMessage, DropReason> {
         self.decode(frame, |verifier, bytes| {
             verifier.client_bytes(bytes).map(ReceivedMessage::Client)
         })
@@ -71,8 +71,8 @@ impl<S: Scheme> Verifier<S> {
     fn decode(
         &self,
         frame: &[u8],
-        check: impl FnOnce(Verifier<&SignatureCollector>, &[u8]) -> Result<ReceivedMessage, Reject>,
-    ) -> Result<UnverifiedMessage, Reject> {
+        check: impl FnOnce(Verifier<&SignatureCollector>, &[u8]) -> Result<ReceivedMessage, DropReason>,
+    ) -> Result<UnverifiedMessage, DropReason> {
         let collector = SignatureCollector::default();
         let content = check(self.with_scheme(&collector), frame)?;
         Ok(UnverifiedMessage { content, checks: collector.take() })
@@ -85,7 +85,7 @@ impl<S: Scheme> Verifier<S> {
     pub fn verify_messages<K: Ord + Copy>(
         &self,
         mut messages: Vec<(K, UnverifiedMessage)>,
-    ) -> Vec<(K, Result<ReceivedMessage, Reject>)> {
+    ) -> Vec<(K, Result<ReceivedMessage, DropReason>)> {
         let counts: Vec<usize> = messages.iter().map(|(_, message)| message.signatures()).collect();
         let checks: Vec<Check> = messages
             .iter_mut()
@@ -114,7 +114,7 @@ impl<S: Scheme> Verifier<S> {
             .collect();
         let verdict = |(from, message): (K, UnverifiedMessage)| {
             let is_invalid = invalid.contains(&from);
-            (from, if is_invalid { Err(Reject::BadSignature) } else { Ok(message.content) })
+            (from, if is_invalid { Err(DropReason::BadSignature) } else { Ok(message.content) })
         };
         messages.into_iter().map(verdict).collect()
     }

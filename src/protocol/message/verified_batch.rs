@@ -7,7 +7,7 @@
 //! - Enough other replicas accepted the batch ([`VerifiedBatch::checked_by_others`]).
 //!
 //! If the digest alone suffices, because a new-view or a certificate shows it,
-//! [`UnverifiedBatch::exempt`] returns the batch without a check (NC-7).
+//! [`UnverifiedBatch::without_check`] returns the batch without a check (NC-7).
 //!
 //! # Why shared signature checks are safe
 //!
@@ -29,7 +29,7 @@
 
 use super::batch::{Batch, BatchItem};
 use super::command::{Command, MAX_COMMAND_SIGNATURES};
-use super::reject::Reject;
+use super::drop_reason::DropReason;
 use quorate_core::types::{Committee, Digest, Epoch, ReplicaId, Timestamp};
 use quorate_pbft::{PrePrepare, Prepare, Signed, Verified};
 use std::collections::BTreeSet;
@@ -44,7 +44,7 @@ pub enum Proposed {
     Unverified(UnverifiedBatch),
     /// The batch exceeds a limit or has a duplicate item. It is acceptable only if a new-view chose
     /// it, because it may then already be decided.
-    Invalid(Batch, Reject),
+    Invalid(Batch, DropReason),
 }
 
 impl Proposed {
@@ -57,11 +57,11 @@ impl Proposed {
         }
     }
 
-    /// The batch without a check of signatures or limits; see [`UnverifiedBatch::exempt`].
-    pub fn exempt(self) -> Option<Batch> {
+    /// The batch without a check of signatures or limits; see [`UnverifiedBatch::without_check`].
+    pub fn without_check(self) -> Option<Batch> {
         match self {
             Proposed::Null => None,
-            Proposed::Unverified(batch) => Some(batch.exempt()),
+            Proposed::Unverified(batch) => Some(batch.without_check()),
             Proposed::Invalid(batch, _) => Some(batch),
         }
     }
@@ -113,7 +113,7 @@ impl UnverifiedBatch {
     ///
     /// Use this only if a new-view or a certificate names the batch's digest. Such a batch may
     /// already be decided, so a replica must not refuse it (NC-7).
-    pub fn exempt(self) -> Batch {
+    pub fn without_check(self) -> Batch {
         self.0
     }
 
@@ -191,5 +191,5 @@ pub struct BatchVerdict {
     /// The digest of the batch.
     pub digest: Digest,
     /// The batch, or the reason to refuse it.
-    pub verdict: Result<VerifiedBatch, Reject>,
+    pub verdict: Result<VerifiedBatch, DropReason>,
 }

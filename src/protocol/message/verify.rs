@@ -9,17 +9,17 @@ use super::bodies::{
     Author, Body, Confirmation, MAX_REPORTED_TIMERS, NextKey, ReceiptBody, Request, TimerReport,
 };
 use super::command::{Command, MAX_COMMAND_BYTES};
+use super::drop_reason::DropReason;
 use super::envelope::{
     ClientMessage, Fetch, PeerMessage, StatusMessage, VerifiedClientMessage, VerifiedPeerMessage,
 };
 use super::epoch::{ActiveEpoch, EpochProof, VerifiedEpochProof};
 use super::genesis::VerifiedGenesis;
-use super::reject::Reject;
 use super::transport::MAX_OFFERED;
 use super::verified_batch::{BatchVerdict, Proposed, UnverifiedBatch, VerifiedBatch};
 use quorate_core::crypto::{Check, Scheme};
 use quorate_core::types::{Epoch, MAX_REPLICA_IDS, RequestNumber, View};
-use quorate_core::wire;
+use quorate_core::{Frozen, wire};
 use quorate_pbft::{
     Checkable, CommitCertificate, PrePrepare, Signed, Verified, require_number, require_place,
     require_view, verify_signatures,
@@ -28,7 +28,7 @@ use quorate_state::stream::MAX_PREVIOUS_RANGES;
 use std::sync::Arc;
 
 /// Maximum epoch proofs in a message.
-pub const MAX_EPOCH_PROOFS: usize = 16;
+pub const MAX_EPOCH_PROOFS: Frozen<usize> = 16;
 
 /// Verifies the messages of one epoch.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ pub struct Verifier<S> {
     scheme: S,
 }
 
-type Verdict = Result<(), Reject>;
+type Verdict = Result<(), DropReason>;
 
 impl<S: Scheme> Verifier<S> {
     /// Creates a verifier for epoch 0 of this cluster.
@@ -71,8 +71,8 @@ impl<S: Scheme> Verifier<S> {
     }
 
     /// Decodes and verifies a replica's message. Returns the epoch that it names, too.
-    pub fn peer_frame(&self, frame: &[u8]) -> Result<(Epoch, VerifiedPeerMessage), Reject> {
-        let (epoch, message) = PeerMessage::split_frame(frame).ok_or(Reject::Malformed)?;
+    pub fn peer_frame(&self, frame: &[u8]) -> Result<(Epoch, VerifiedPeerMessage), DropReason> {
+        let (epoch, message) = PeerMessage::split_frame(frame).ok_or(DropReason::Malformed)?;
 
         if epoch != self.epoch.number() {
             if PeerMessage::is_epoch_proofs(message) {
@@ -100,24 +100,24 @@ impl<S: Scheme> Verifier<S> {
         &self,
         epoch: Epoch,
         message: &[u8],
-    ) -> Result<VerifiedPeerMessage, Reject> {
-        ensure(epoch < self.epoch.number(), Reject::OtherEpoch)?;
+    ) -> Result<VerifiedPeerMessage, DropReason> {
+        ensure(epoch < self.epoch.number(), DropReason::OtherEpoch)?;
         let Ok(PeerMessage::EpochProofs(mut proofs)) = wire::decode(message, wire::MAX_BYTES)
         else {
-            return Err(Reject::OtherEpoch);
+            return Err(DropReason::OtherEpoch);
         };
         proofs.0.retain(|proof| proof.certificate.seq() > self.epoch.start());
-        ensure(!proofs.is_empty(), Reject::OtherEpoch)?;
+        ensure(!proofs.is_empty(), DropReason::OtherEpoch)?;
         self.peer(PeerMessage::EpochProofs(proofs))
     }
 
     /// Decodes and verifies a client's message.
-    pub fn client_bytes(&self, bytes: &[u8]) -> Result<VerifiedClientMessage, Reject> {
-        self.client(wire::decode(bytes, wire::MAX_BYTES).map_err(|_| Reject::Malformed)?)
+    pub fn client_bytes(&self, bytes: &[u8]) -> Result<VerifiedClientMessage, DropReason> {
+        self.client(wire::decode(bytes, wire::MAX_BYTES).map_err(|_| DropReason::Malformed)?)
     }
 
     /// Verifies a replica's message.
-    pub fn peer(&self, message: PeerMessage) -> Result<VerifiedPeerMessage, Reject> {
+    pub fn peer(&self, message: PeerMessage) -> Result<VerifiedPeerMessage, DropReason> {
         Ok(match message {
             PeerMessage::Relay(request) => VerifiedPeerMessage::Relay(self.verify(request)?),
             PeerMessage::NextKey(next) => VerifiedPeerMessage::NextKey(self.verify(next)?),
@@ -137,7 +137,7 @@ impl<S: Scheme> Verifier<S> {
             }
             PeerMessage::Marker(marker) => VerifiedPeerMessage::Marker(marker),
             PeerMessage::Offer(offer) => {
-                ensure(offer.items.len() <= MAX_OFFERED, Reject::TooLarge)?;
+                ensure(offer.items.len() <= MAX_OFFERED, DropReason::TooLarge)?;
                 VerifiedPeerMessage::Offer(offer)
             }
             PeerMessage::NewView(new_view) => VerifiedPeerMessage::NewView(self.verify(new_view)?),
@@ -173,10 +173,10 @@ impl<S: Scheme> Verifier<S> {
     }
 
     /// Verifies a client's message. The replica checks that the sender is the author.
-    pub fn client(&self, message: ClientMessage) -> Result<VerifiedClientMessage, Reject> {
+    pub fn client(&self, message: ClientMessage) -> Result<VerifiedClientMessage, DropReason> {
         let limit = self.epoch.parameters.bundle_bytes;
         let require_size =
-            |operation: &[u8]| ensure(operation.len() as u64 <= limit, Reject::TooLarge);
+            |operation: &[u8]| ensure(operation.len() as u64 <= limit, DropReason::TooLarge);
         Ok(match message {
             ClientMessage::Request(request) => {
                 VerifiedClientMessage::Request(self.verify(request)?)
@@ -193,16 +193,19 @@ impl<S: Scheme> Verifier<S> {
             ClientMessage::Marker(sent, session) => VerifiedClientMessage::Marker(sent, session),
             ClientMessage::Confirm(nonce) => VerifiedClientMessage::Confirm(nonce),
             ClientMessage::Ledger(nonce, query) => VerifiedClientMessage::Ledger(nonce, query),
-            ClientMessage::Grant(grant) => {
-                ensure(grant.topic.previous.len() <= MAX_PREVIOUS_RANGES, Reject::TooLarge)?;
-                VerifiedClientMessage::Grant(grant)
+            ClientMessage::Credit(grant) => {
+                ensure(grant.topic.previous.len() <= MAX_PREVIOUS_RANGES, DropReason::TooLarge)?;
+                VerifiedClientMessage::Credit(grant)
             }
             ClientMessage::CancelWatch(watch) => VerifiedClientMessage::CancelWatch(watch),
         })
     }
 
     /// Verifies a signed body, a certificate or evidence, including all that is inside it.
-    pub fn verify<T: Checkable<Error: Into<Reject>>>(&self, value: T) -> Result<Verified<T>, Reject>
+    pub fn verify<T: Checkable<Error: Into<DropReason>>>(
+        &self,
+        value: T,
+    ) -> Result<Verified<T>, DropReason>
     where
         ActiveEpoch: AsRef<T::Context>,
     {
@@ -213,16 +216,19 @@ impl<S: Scheme> Verifier<S> {
     fn epoch_proofs(
         &self,
         epoch_proofs: Vec<EpochProof>,
-    ) -> Result<Vec<VerifiedEpochProof>, Reject> {
+    ) -> Result<Vec<VerifiedEpochProof>, DropReason> {
         ensure(
             !epoch_proofs.is_empty() && epoch_proofs.len() <= MAX_EPOCH_PROOFS,
-            Reject::TooLarge,
+            DropReason::TooLarge,
         )?;
         self.chain(epoch_proofs)
     }
 
     /// Verifies any number of epoch proofs that follow this epoch, in order (EP-8).
-    pub fn chain(&self, epoch_proofs: Vec<EpochProof>) -> Result<Vec<VerifiedEpochProof>, Reject> {
+    pub fn chain(
+        &self,
+        epoch_proofs: Vec<EpochProof>,
+    ) -> Result<Vec<VerifiedEpochProof>, DropReason> {
         let mut epoch = Arc::clone(&self.epoch);
         let mut checked = Vec::new();
         for epoch_proof in epoch_proofs {
@@ -235,21 +241,21 @@ impl<S: Scheme> Verifier<S> {
     }
 
     /// Verifies the proof of the next epoch.
-    fn epoch_proof(&self, epoch_proof: EpochProof) -> Result<VerifiedEpochProof, Reject> {
+    fn epoch_proof(&self, epoch_proof: EpochProof) -> Result<VerifiedEpochProof, DropReason> {
         let certificate = self.verify(epoch_proof.certificate.clone())?;
-        let record = epoch_proof.proved_record().ok_or(Reject::BadEpochProof)?;
-        let next = self.epoch.followed_by(&record).ok_or(Reject::BadEpochProof)?;
+        let record = epoch_proof.proved_record().ok_or(DropReason::BadEpochProof)?;
+        let next = self.epoch.followed_by(&record).ok_or(DropReason::BadEpochProof)?;
         // The certificate must be for the checkpoint at which the new epoch begins. The Merkle
         // proof alone does not show that, because every later checkpoint of the new epoch contains
         // the same configuration.
-        ensure(next.start() == certificate.seq(), Reject::BadEpochProof)?;
+        ensure(next.start() == certificate.seq(), DropReason::BadEpochProof)?;
 
         // The members of an old epoch may have kept their voting keys, and could sign a different
         // final checkpoint for it. If our cluster file already proves how the epoch ended, we
         // accept no other ending (EP-9).
         let known = self.epoch.genesis().proof_after(self.epoch.number());
         let is_same = known.is_none_or(|known| known.has_checkpoint(&certificate));
-        ensure(is_same, Reject::ContradictsClusterFile)?;
+        ensure(is_same, DropReason::ContradictsClusterFile)?;
         Ok(VerifiedEpochProof { epoch_proof: Arc::new(epoch_proof), certificate, epoch: next })
     }
 
@@ -257,7 +263,7 @@ impl<S: Scheme> Verifier<S> {
         &self,
         proposal: Signed<PrePrepare>,
         batch: Option<Batch>,
-    ) -> Result<VerifiedPeerMessage, Reject> {
+    ) -> Result<VerifiedPeerMessage, DropReason> {
         // The signature covers only the digest, so anybody who forwards the proposal could attach
         // another batch.
         require_body(proposal.body.digest, batch.as_ref())?;
@@ -270,7 +276,7 @@ impl<S: Scheme> Verifier<S> {
         &self,
         certificate: CommitCertificate,
         batch: Option<Batch>,
-    ) -> Result<VerifiedPeerMessage, Reject> {
+    ) -> Result<VerifiedPeerMessage, DropReason> {
         if batch.is_some() {
             require_body(certificate.digest(), batch.as_ref())?;
         }
@@ -284,10 +290,10 @@ impl<S: Scheme> Verifier<S> {
         if batch.items().len() as u64 > parameters.batch_items
             || batch.size() as u64 > parameters.batch_bytes
         {
-            return Proposed::Invalid(batch, Reject::TooLarge);
+            return Proposed::Invalid(batch, DropReason::TooLarge);
         }
         if batch.repeats_an_item() {
-            return Proposed::Invalid(batch, Reject::RepeatedItem);
+            return Proposed::Invalid(batch, DropReason::RepeatedItem);
         }
         Proposed::Unverified(UnverifiedBatch::within_limits(batch))
     }
@@ -310,20 +316,20 @@ impl<S: Scheme> Verifier<S> {
             // `BadSignature` would blame the peer that sent us the batch, which may be a correct
             // replica that only passed it on. A forged request is the fault of the primary, so it
             // gets its own reason.
-            Err(Reject::BadSignature) => Err(Reject::ForgedRequest),
+            Err(DropReason::BadSignature) => Err(DropReason::ForgedRequest),
             verdict => verdict,
         }
     }
 
     /// Checks the bounds of a status message. A status is an unsigned hint, so we only ensure that
     /// it cannot make the receiver allocate much memory or overflow a number.
-    fn status(&self, status: StatusMessage) -> Result<StatusMessage, Reject> {
+    fn status(&self, status: StatusMessage) -> Result<StatusMessage, DropReason> {
         let slots = status.slots.len() as u64;
         if slots > self.epoch.parameters.window
             || status.view_changes.len() > self.epoch.committee().size()
             || status.markers.len() > usize::from(MAX_REPLICA_IDS)
         {
-            return Err(Reject::TooLarge);
+            return Err(DropReason::TooLarge);
         }
         require_view(status.view)?;
         require_number(status.stable)?;
@@ -331,7 +337,7 @@ impl<S: Scheme> Verifier<S> {
         Ok(status)
     }
 
-    fn fetch(&self, fetch: Fetch) -> Result<Fetch, Reject> {
+    fn fetch(&self, fetch: Fetch) -> Result<Fetch, DropReason> {
         match fetch {
             Fetch::NewView(view) => require_view(view)?,
             Fetch::Decided(seq) | Fetch::Part(seq, ..) | Fetch::Stable(seq) => require_number(seq)?,
@@ -339,14 +345,16 @@ impl<S: Scheme> Verifier<S> {
                 require_view(view)?;
                 require_number(seq)?;
             }
-            Fetch::Offered(_, ref items) => ensure(items.len() <= MAX_OFFERED, Reject::TooLarge)?,
+            Fetch::Offered(_, ref items) => {
+                ensure(items.len() <= MAX_OFFERED, DropReason::TooLarge)?
+            }
             Fetch::Batch(_) => {}
         }
         Ok(fetch)
     }
 }
 
-fn ensure(holds: bool, reject: Reject) -> Verdict {
+fn ensure(holds: bool, reject: DropReason) -> Verdict {
     if holds { Ok(()) } else { Err(reject) }
 }
 
@@ -357,7 +365,7 @@ fn require_body(digest: quorate_core::types::Digest, batch: Option<&Batch>) -> V
         Some(batch) => batch.digest() == digest,
         None => digest == NULL,
     };
-    ensure(matches, Reject::WrongDigest)
+    ensure(matches, DropReason::WrongDigest)
 }
 
 /// The rules of a body that need no state.
@@ -381,7 +389,7 @@ pub(super) fn check_body(
         Author::Replica(id) => (epoch.voting_key(id), epoch.id()),
         Author::Client(_) => (None, epoch.cluster().domain()),
     };
-    let key = body.named_key().or(listed_key).ok_or(Reject::UnknownAuthor)?;
+    let key = body.named_key().or(listed_key).ok_or(DropReason::UnknownAuthor)?;
     signatures.push(Check { key, statement: body.statement(domain), signature: signed.signature });
     Ok(())
 }
@@ -393,22 +401,25 @@ impl Rules for Request {
         if self.operations.len() as u64 > parameters.bundle_operations
             || bytes > parameters.bundle_bytes
         {
-            return Err(Reject::TooLarge);
+            return Err(DropReason::TooLarge);
         }
         // Replicas store each result until the client acknowledges it. To bound that storage, a
         // request may run at most `client_window` operations ahead of the acknowledged number
         // (CL-4).
         let end = self.acknowledged.0.saturating_add(parameters.client_window);
         let is_in_window = self.last().is_some_and(|last| last.0 <= end);
-        ensure(self.acknowledged < self.first && is_in_window, Reject::OutOfRange)?;
+        ensure(self.acknowledged < self.first && is_in_window, DropReason::OutOfRange)?;
         // A command carries the signatures of administrators. They are checked here, in parallel
         // and before ordering, so that execution can rely on them. To bound that work, a request
         // may contain only one command, of a limited size (GV-1).
         let mut commands = self.operations.iter().filter(|operation| Command::is_one(operation));
         let Some(command) = commands.next() else { return Ok(()) };
-        ensure(commands.next().is_none() && command.len() <= MAX_COMMAND_BYTES, Reject::TooLarge)?;
+        ensure(
+            commands.next().is_none() && command.len() <= MAX_COMMAND_BYTES,
+            DropReason::TooLarge,
+        )?;
         let command =
-            Command::from_operation(command).and_then(Result::ok).ok_or(Reject::Malformed)?;
+            Command::from_operation(command).and_then(Result::ok).ok_or(DropReason::Malformed)?;
         signatures.extend(command.checks(&epoch.cluster())?);
         Ok(())
     }
@@ -416,14 +427,14 @@ impl Rules for Request {
 
 impl Rules for NextKey {
     fn rules(&self, _: &ActiveEpoch, _: &mut Vec<Check>) -> Verdict {
-        ensure(self.key.listed().is_ok(), Reject::WrongNextKey)
+        ensure(self.key.listed().is_ok(), DropReason::WrongNextKey)
     }
 }
 
 impl Rules for TimerReport {
     fn rules(&self, _: &ActiveEpoch, _: &mut Vec<Check>) -> Verdict {
         let is_empty = self.ended.is_empty() && self.future_time.is_none();
-        ensure(!is_empty && self.ended.len() <= MAX_REPORTED_TIMERS, Reject::WrongTimer)
+        ensure(!is_empty && self.ended.len() <= MAX_REPORTED_TIMERS, DropReason::WrongTimer)
     }
 }
 
@@ -438,7 +449,7 @@ impl Rules for ReceiptBody {
         epoch.context().require_in_epoch(self.seq)?;
         require_place(View::FIRST, self.seq)?;
         if self.number == RequestNumber(0) {
-            return Err(Reject::OutOfRange);
+            return Err(DropReason::OutOfRange);
         }
         Ok(())
     }

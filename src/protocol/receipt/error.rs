@@ -6,7 +6,7 @@ use quorate_core::format::{DecodeError, Format, VersionError};
 use quorate_core::name::Name;
 use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_core::wire::Malformed;
-use quorate_message::{Configuration, Reject};
+use quorate_message::{Configuration, DropReason};
 
 /// Why a file proves nothing, or not what was asked.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub enum VerifyError {
     ),
     /// The evidence is invalid.
     #[error("the record is invalid ({0:?}): it belongs to another cluster or was modified")]
-    Evidence(#[doc(hidden)] Reject),
+    Evidence(#[doc(hidden)] DropReason),
     /// The receipt names the cluster from which this one was restored.
     #[error(
         "the receipt names the old cluster, from which this one was restored: ask for a new \

@@ -7,7 +7,7 @@ use quorate_core::crypto::{ClusterId, PublicKey, Scheme};
 use quorate_core::format::Format;
 use quorate_core::name::Name;
 use quorate_core::types::Epoch;
-use quorate_message::{Evidence, Reject, SavedEvidence, Verified, Verifier};
+use quorate_message::{DropReason, Evidence, SavedEvidence, Verified, Verifier};
 
 /// Two conflicting messages that one voting key has signed (EV-1).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,7 +74,7 @@ pub fn verify_evidence_record<S: Scheme>(
         Err(reject) => return Err(VerifyError::Evidence(reject)),
     };
     let accused =
-        epoch.member(evidence.accused()).ok_or(VerifyError::Evidence(Reject::UnknownAuthor))?;
+        epoch.member(evidence.accused()).ok_or(VerifyError::Evidence(DropReason::UnknownAuthor))?;
     let name = accused.name.clone();
     let identity = accused.identity;
     let key = accused.key;

@@ -19,7 +19,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::{self, Blob, List, Malformed};
 use quorate_message::{
-    EpochProof, ReceiptCertificate, Reject, Request, Signable, Signed, Verifier,
+    DropReason, EpochProof, ReceiptCertificate, Request, Signable, Signed, Verifier,
 };
 
 /// The proof that an operation was executed, to be saved and shown to others.
@@ -149,10 +149,10 @@ pub enum InvalidReceipt {
     Request,
     /// The epoch proofs do not prove the keys of an epoch.
     #[error("the epoch proofs are invalid ({0:?}): the receipt {cause}", cause = explain(*.0))]
-    EpochProofs(Reject),
+    EpochProofs(DropReason),
     /// The certificate of the replicas is invalid.
     #[error("the replicas' signatures are invalid ({0:?}): the receipt {cause}", cause = explain(*.0))]
-    Certificate(Reject),
+    Certificate(DropReason),
     /// The replicas certified an operation of another client.
     #[error(
         "client {requested_by} signed the request, but the replicas signed for client {certified_for}"
@@ -174,7 +174,8 @@ pub enum InvalidReceipt {
     OtherResult,
 }
 
-/// Checks the signatures of a receipt, and returns what they cover. The verifier is that of epoch 0.
+/// Checks the signatures of a receipt, and returns what they cover. The verifier is that of epoch
+/// 0.
 ///
 /// This is only the first step of [`verify`](crate::verify), because a genuine receipt may be about
 /// something else than its sender claims.
@@ -207,7 +208,7 @@ pub fn authenticate<S: Scheme>(
     }
     let epoch = verifier.epoch();
     let names = certificate.claim().names;
-    let client_name = names.client().ok_or(InvalidReceipt::Certificate(Reject::Malformed))?;
+    let client_name = names.client().ok_or(InvalidReceipt::Certificate(DropReason::Malformed))?;
     Ok(ProvedOperation {
         cluster: epoch.cluster(),
         // The cluster id covers the origin. The store's own mark of a restore depends on the

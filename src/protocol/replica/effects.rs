@@ -15,15 +15,15 @@ use crate::chore::Chore;
 use crate::deferred::DeferredAnswer;
 use crate::epoch::voting_keys::StoredKeys;
 use crate::serve::ledger::ArchiveRead;
-use crate::serve::tentative::ShadowOutcome;
+use crate::serve::tentative::SpeculationOutcome;
 use bincode::{Decode, Encode};
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, Instant, ReplicaId, Seq, Span, Timestamp, View,
 };
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Batch, BatchVerdict, Checkpoint, CheckpointCertificate, CommitCertificate, EpochProof,
-    Evidence, ItemKey, NewView, PeerMessage, PrePrepare, Prepare, PreparedCertificate, Reject,
+    Batch, BatchVerdict, Checkpoint, CheckpointCertificate, CommitCertificate, DropReason,
+    EpochProof, Evidence, ItemKey, NewView, PeerMessage, PrePrepare, Prepare, PreparedCertificate,
     Signed, ToClient, UnverifiedBatch, Verified, VerifiedClientMessage, VerifiedPeerMessage,
     ViewChange,
 };
@@ -77,7 +77,7 @@ pub enum Input {
     Measured(Seq, u64),
     /// A background task ([`Chore`]) has speculatively executed an undecided batch on a copy of the
     /// state (TE-1).
-    Shadowed(Box<ShadowOutcome>),
+    Speculated(Box<SpeculationOutcome>),
     /// A vote reservation is on disk. This log record announces that the replica might vote in this
     /// view up to this sequence number. Prepares and pre-prepares in that range can now be sent
     /// without waiting for a sync of the log (OP-3).
@@ -91,7 +91,7 @@ pub enum Input {
     /// (VC-21).
     HandOver,
     /// The process shuts down. This is the last input.
-    Stops,
+    Shutdown,
     /// The result of a signature check that [`Parts::checks`] asked for.
     BatchChecked(BatchVerdict),
     /// [`super::Replica::next_deadline`] has passed.
@@ -242,7 +242,7 @@ pub struct Compaction {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Notice {
     /// A message was rejected for this reason.
-    Rejected(Option<ReplicaId>, Reject),
+    Rejected(Option<ReplicaId>, DropReason),
     /// Answering a client's query took this much more CPU time than a simple read. The excess is
     /// charged to the client's CPU budget (LI-2).
     Worked(ClientId, Span),
@@ -702,7 +702,7 @@ impl VerifiedRecord {
     pub fn verify<S: quorate_core::crypto::Scheme>(
         verifier: &quorate_message::Verifier<S>,
         record: Record,
-    ) -> Result<VerifiedRecord, Reject> {
+    ) -> Result<VerifiedRecord, DropReason> {
         let without_batch = |record| VerifiedRecord::Agreement(record, None);
         Ok(match record {
             Record::PrePrepare(proposal, batch) => {
@@ -722,7 +722,7 @@ impl VerifiedRecord {
             }
             Record::Decided(certificate, batch) => {
                 if batch.as_ref().map_or(NULL, Batch::digest) != certificate.digest() {
-                    return Err(Reject::WrongDigest);
+                    return Err(DropReason::WrongDigest);
                 }
                 VerifiedRecord::Decided(verifier.verify(certificate)?, batch)
             }
@@ -740,7 +740,7 @@ impl VerifiedRecord {
             }
             Record::Evidence(evidence) => VerifiedRecord::Evidence(verifier.verify(evidence)?),
             Record::Epoch(epoch, _) if epoch != verifier.epoch().number() => {
-                return Err(Reject::OtherEpoch);
+                return Err(DropReason::OtherEpoch);
             }
             Record::Epoch(epoch, _) => VerifiedRecord::Epoch(epoch),
             Record::Reserved(view, up_to) => without_batch(pbft::Record::Reserved(view, up_to)),
@@ -750,10 +750,10 @@ impl VerifiedRecord {
 }
 
 /// Requires that the batch in a record has the digest that the record names.
-fn require_body(digest: Digest, batch: Option<&Batch>) -> Result<(), Reject> {
+fn require_body(digest: Digest, batch: Option<&Batch>) -> Result<(), DropReason> {
     if batch.is_none_or(|batch| batch.digest() == digest) {
         Ok(())
     } else {
-        Err(Reject::WrongDigest)
+        Err(DropReason::WrongDigest)
     }
 }

@@ -8,7 +8,7 @@ use crate::sync::sources::Download;
 use crate::{Input, Notice, Replica, To};
 use quorate_core::types::{ClientProcess, Epoch, ReplicaId};
 use quorate_message::{
-    Batch, Checkpoint, CheckpointCertificate, CommitCertificate, Fetch, PeerMessage, Reject,
+    Batch, Checkpoint, CheckpointCertificate, CommitCertificate, DropReason, Fetch, PeerMessage,
     Signed, SignedVote, StatusMessage, Verified, VerifiedClientMessage, VerifiedPeerMessage, Vote,
 };
 use quorate_pbft::{Agreement, MessageError};
@@ -32,8 +32,8 @@ impl Replica {
             Input::Measured(seq, bytes) => {
                 self.sync.lent_states().on_state_measured(seq, bytes, &self.core, &mut self.out)
             }
-            Input::Shadowed(outcome) => {
-                self.tentative.on_shadowed(*outcome, &self.core, &mut self.out)
+            Input::Speculated(outcome) => {
+                self.tentative.on_speculated(*outcome, &self.core, &mut self.out)
             }
             Input::Saved(seq, digest) => {
                 self.core.states.on_saved(seq, digest);
@@ -46,7 +46,7 @@ impl Replica {
             Input::Disconnected(peer) => self.sync.on_disconnected(peer),
             Input::Sending(peer) => self.sync.on_sending(peer, self.core.now),
             Input::HandOver => self.watchdog.on_stopping(),
-            Input::Stops => {
+            Input::Shutdown => {
                 self.core.agreement.stop();
                 // Saving the state now makes the restart fast, because there is little to replay.
                 // The restart may also be an upgrade, and the new release should not have to
@@ -57,7 +57,7 @@ impl Replica {
         }
     }
 
-    fn report_rejection(&mut self, from: Option<ReplicaId>, outcome: Result<(), Reject>) {
+    fn report_rejection(&mut self, from: Option<ReplicaId>, outcome: Result<(), DropReason>) {
         if let Err(reject) = outcome {
             self.out.notice(Notice::Rejected(from, reject));
         }
@@ -68,9 +68,9 @@ impl Replica {
         from: ReplicaId,
         epoch: Epoch,
         message: VerifiedPeerMessage,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         if from == self.core.id {
-            return Err(Reject::FromSelf);
+            return Err(DropReason::FromSelf);
         }
         if epoch != self.core.epoch.number() {
             // The epoch may have ended while the message was verified.
@@ -97,7 +97,7 @@ impl Replica {
             _ => self.core.epoch.committee().has(from),
         };
         if !is_allowed {
-            return Err(Reject::NotAMember);
+            return Err(DropReason::NotAMember);
         }
 
         self.sync.on_heard(from, self.core.now);
@@ -157,7 +157,7 @@ impl Replica {
             VerifiedPeerMessage::EpochProofs(epoch_proofs) => self.on_epoch_proofs(epoch_proofs),
             // The message was checked while we were still in an earlier epoch, so its content could
             // not be verified. The sender will repeat it.
-            VerifiedPeerMessage::OtherEpoch => Err(Reject::OtherEpoch),
+            VerifiedPeerMessage::OtherEpoch => Err(DropReason::OtherEpoch),
         }
     }
 
@@ -166,7 +166,7 @@ impl Replica {
         &mut self,
         vote: Verified<Signed<V>>,
         handler: impl FnOnce(&mut Agreement, Verified<Signed<V>>) -> Result<T, MessageError>,
-    ) -> Result<T, Reject>
+    ) -> Result<T, DropReason>
     where
         Signed<V>: Into<SignedVote>,
     {
@@ -178,11 +178,11 @@ impl Replica {
         if by != self.core.id {
             self.epochs.keep_peer_vote(&vote);
         }
-        let result = handler(&mut self.core.agreement, vote).map_err(Reject::from);
+        let result = handler(&mut self.core.agreement, vote).map_err(DropReason::from);
 
         // A single vote for a higher view does not prove that the view has begun. The proof is the
         // new-view message, which the voter should have, so we ask the voter for it (VC-13).
-        if matches!(result, Err(Reject::FutureView)) && self.sync.try_fetch_view(&self.core) {
+        if matches!(result, Err(DropReason::FutureView)) && self.sync.try_fetch_view(&self.core) {
             self.out.send(To::Peer(by), PeerMessage::Fetch(Fetch::NewView(view)));
         }
         result
@@ -192,7 +192,7 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         vote: Verified<Signed<Checkpoint>>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let Checkpoint { seq, by, .. } = vote.body;
         let result = self.pass_vote(vote, Agreement::on_checkpoint);
         self.due.checkpoint_votes |= result.is_ok();
@@ -202,7 +202,7 @@ impl Replica {
         // periodic status message, because an epoch's first checkpoint is reported as stable even
         // before it has a certificate.
         let is_for_start = seq == self.core.epoch.start() && seq == self.stable();
-        if result == Err(Reject::BelowWindow) && from == by && is_for_start {
+        if result == Err(DropReason::BelowWindow) && from == by && is_for_start {
             send_stable(by, &self.core, &mut self.out);
         }
         result
@@ -236,7 +236,7 @@ impl Replica {
         from: ReplicaId,
         certificate: Verified<CommitCertificate>,
         batch: Option<Batch>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let seq = certificate.seq();
         let in_window = self.core.agreement.require_window(seq);
         let is_new = seq > self.executed() && self.core.executable(seq).is_none();
@@ -248,7 +248,7 @@ impl Replica {
         }
         self.due.fetch_after = Some((from, seq));
         in_window?;
-        if is_new { Ok(()) } else { Err(Reject::Duplicate) }
+        if is_new { Ok(()) } else { Err(DropReason::Duplicate) }
     }
 
     /// Handles a checkpoint certificate from a peer.
@@ -260,18 +260,18 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         certificate: Verified<CheckpointCertificate>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let is_answer = self.sync.on_stable(from, certificate.seq(), &self.core);
         let is_new = self.learn_certificate(certificate);
         let has_begun = is_answer && self.sync.skip_to_best_checkpoint(&self.core, &mut self.out);
-        if is_new || has_begun { Ok(()) } else { Err(Reject::OldCertificate) }
+        if is_new || has_begun { Ok(()) } else { Err(DropReason::OldCertificate) }
     }
 
     fn on_client(
         &mut self,
         from: ClientProcess,
         message: VerifiedClientMessage,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let core = &self.core;
         let out = &mut self.out;
         match message {
@@ -279,7 +279,7 @@ impl Replica {
             VerifiedClientMessage::Read(number, operation) => {
                 self.on_query(from, Query::Read(number, operation))?
             }
-            VerifiedClientMessage::Grant(grant) => self.reads.on_grant(from, grant, core, out)?,
+            VerifiedClientMessage::Credit(grant) => self.reads.on_credit(from, grant, core, out)?,
             VerifiedClientMessage::CancelWatch(watch) => self.reads.on_cancel_watch(from, watch),
             VerifiedClientMessage::Session(nonce) => {
                 clients::on_session_query(from, nonce, core, out)
@@ -305,7 +305,7 @@ impl Replica {
         Ok(())
     }
 
-    pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), Reject> {
+    pub(crate) fn on_query(&mut self, from: ClientProcess, query: Query) -> Result<(), DropReason> {
         // The query has to wait until we have executed every batch whose writes a client may
         // already have seen (the read barrier). If lost messages hold that up, an early status
         // message makes the peers retransmit them.

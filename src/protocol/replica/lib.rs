@@ -93,7 +93,7 @@ pub use epoch::lost_proofs::LostProofs;
 pub use epoch::voting_keys::{RandomBytes, StoredKeys};
 pub use outgoing::Remote;
 pub use serve::ledger::{ArchiveRange, ArchiveRead};
-pub use serve::tentative::ShadowOutcome;
+pub use serve::tentative::SpeculationOutcome;
 pub use settings::ReplicaSettings;
 pub use split::Split;
 pub use start::StartOptions;
@@ -185,7 +185,7 @@ impl Replica {
         let may_answer = self.may_answer_reads();
         self.reads.answer_pending_reads(may_answer, &self.core, &mut self.out);
         if may_answer {
-            self.tentative.advance_shadow(&self.core, &mut self.out);
+            self.tentative.speculate(&self.core, &mut self.out);
         }
         self.save_stable_state(self.saving_limit());
         self.permit_compaction();

@@ -14,7 +14,7 @@ use crate::{Notice, Record, Replica, To, ViewChangeReason};
 use quorate_core::types::Span;
 use quorate_core::types::{Instant, ReplicaId, View};
 use quorate_message::batch::ItemKey;
-use quorate_message::{BatchItem, Evidence, Fetch, Offer, PeerMessage, Reject, Verified};
+use quorate_message::{BatchItem, DropReason, Evidence, Fetch, Offer, PeerMessage, Verified};
 
 fn surroundings<'a>(
     mempool: &'a Mempool,
@@ -133,9 +133,9 @@ impl Replica {
 
     /// Handles a backup's offer, which lists the IDs of the items that wait at that backup. This
     /// primary fetches those that it lacks.
-    pub(crate) fn on_offer(&mut self, from: ReplicaId, offer: &Offer) -> Result<(), Reject> {
+    pub(crate) fn on_offer(&mut self, from: ReplicaId, offer: &Offer) -> Result<(), DropReason> {
         if !self.core.agreement.views().is_primary() {
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         }
 
         // The backup is waiting for these items, and will complain unless it hears from us within
@@ -156,9 +156,9 @@ impl Replica {
         to: ReplicaId,
         offered: Instant,
         keys: &[ItemKey],
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         if to != self.core.agreement.views().primary() {
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         }
         for item in self.mempool.take_offered(offered, keys, self.core.now) {
             let message = match item {
@@ -194,9 +194,9 @@ impl Replica {
     }
 
     /// Records evidence if it is new.
-    pub(crate) fn on_evidence(&mut self, evidence: &Verified<Evidence>) -> Result<(), Reject> {
+    pub(crate) fn on_evidence(&mut self, evidence: &Verified<Evidence>) -> Result<(), DropReason> {
         if !self.watchdog.on_evidence(evidence) {
-            return Err(Reject::Duplicate);
+            return Err(DropReason::Duplicate);
         }
         self.out.record(Record::Evidence(Evidence::clone(evidence)));
         self.out.notice(Notice::Evidence(Evidence::clone(evidence)));
@@ -214,7 +214,8 @@ impl Replica {
 
     /// Sets the times that adapt to slow links, as far as their ceilings allow.
     ///
-    /// Tests of the worst case use this to give a hostile party what it would otherwise have to earn.
+    /// Tests of the worst case use this to give a hostile party what it would otherwise have to
+    /// earn.
     #[cfg(feature = "testing")]
     pub fn assume_slow_links(&mut self, timeout: Span, response_time: Span) {
         self.watchdog.assume_grown_timeout(timeout);

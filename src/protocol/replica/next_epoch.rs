@@ -8,7 +8,9 @@ use crate::epoch::epoch_proofs_after;
 use crate::{Compaction, Notice, Replica, To};
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_message::epoch::CONFIGURATION;
-use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verified, VerifiedEpochProof};
+use quorate_message::{
+    CheckpointCertificate, DropReason, EpochProof, Verified, VerifiedEpochProof,
+};
 use quorate_state::KeyRange;
 use quorate_state::state::system_key;
 use std::sync::Arc;
@@ -49,7 +51,7 @@ impl Replica {
     pub(crate) fn on_epoch_proofs(
         &mut self,
         epoch_proofs: Vec<VerifiedEpochProof>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         // We skip proofs until one directly follows our epoch. We compare epoch ids and not epoch
         // numbers, because former members could use their old keys to sign a second history with
         // the same numbers (EP-9).
@@ -57,7 +59,7 @@ impl Replica {
             |proof: &VerifiedEpochProof| proof.epoch.previous != self.core.epoch.id();
         let epoch_proofs = Vec::from_iter(epoch_proofs.into_iter().skip_while(is_elsewhere));
         let (Some(first), Some(last)) = (epoch_proofs.first(), epoch_proofs.last()) else {
-            return Err(Reject::OtherEpoch);
+            return Err(DropReason::OtherEpoch);
         };
         let end = first.certificate.clone();
         if end.seq() == self.executed() && !self.core.states.is_diverged() {
@@ -125,7 +127,11 @@ impl Replica {
 
     /// Rejects a message of another epoch. If its sender is in an earlier epoch, we send it the
     /// epoch proofs that it needs to catch up (EP-8).
-    pub(crate) fn on_other_epoch(&mut self, from: ReplicaId, epoch: Epoch) -> Result<(), Reject> {
+    pub(crate) fn on_other_epoch(
+        &mut self,
+        from: ReplicaId,
+        epoch: Epoch,
+    ) -> Result<(), DropReason> {
         let pause = self.core.settings.status_interval.halved();
         if epoch < self.core.epoch.number()
             && self.sync.try_send_epoch_proofs(from, self.core.now, pause)
@@ -136,6 +142,6 @@ impl Replica {
                 epoch_proofs_after(self.epochs.proofs(), epoch),
             );
         }
-        Err(Reject::OtherEpoch)
+        Err(DropReason::OtherEpoch)
     }
 }

@@ -2,11 +2,11 @@
 //! items, and puts them back there after a view change.
 
 use crate::Replica;
-use crate::mempool::Room;
+use crate::mempool::Quota;
 use crate::serve::clients;
 use crate::serve::reads::Query;
 use quorate_core::types::{ClientProcess, Digest, ReplicaId, Seq, Span, Timestamp};
-use quorate_message::{BatchItem, NextKey, Reject, Request, Signed, TimerReport, Verified};
+use quorate_message::{BatchItem, DropReason, NextKey, Request, Signed, TimerReport, Verified};
 
 impl Replica {
     /// Handles a request that the client sent itself.
@@ -18,16 +18,16 @@ impl Replica {
         &mut self,
         from: ClientProcess,
         request: Verified<Signed<Request>>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let body = &request.body;
 
         // A signed request can be replayed by anybody. Only its own client may learn the stored
         // results.
         if body.client != from.client {
-            return Err(Reject::NotFromAuthor);
+            return Err(DropReason::NotFromAuthor);
         }
         let open = self.core.executor.require_open(body);
-        if open == Err(Reject::UnknownClient) {
+        if open == Err(DropReason::UnknownClient) {
             // The client's key may be new, and unknown to us only because we are behind. So we
             // queue the refusal like a read, which waits until we have executed every batch that we
             // have sent a commit for (CL-12).
@@ -48,11 +48,11 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         request: Verified<Signed<Request>>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         // Only the primary takes forwarded requests. If backups did, a faulty replica could make
         // them wait for a request that the primary never gets, and then blame the primary.
         if !self.core.agreement.views().is_primary() {
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         }
         self.core.executor.require_open(&request.body)?;
         self.enqueue_item(BatchItem::Request(request.into_inner()), Some(from))
@@ -64,7 +64,7 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         next: Verified<Signed<NextKey>>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         // A replica is allowed to announce a lost disk only if a minimum interval has passed since
         // its previous loss. That interval is measured by the primary's clock. A backup's clock
         // might be ahead, so the backup subtracts the allowed clock skew from its own time.
@@ -77,7 +77,7 @@ impl Replica {
         };
         let now = Timestamp(self.core.wall_clock.0.saturating_sub(tolerance.0));
         if !self.core.executor.accepts_next_key(&next.body, now) {
-            return Err(Reject::WrongNextKey);
+            return Err(DropReason::WrongNextKey);
         }
         self.enqueue_item(BatchItem::NextKey(next.into_inner()), Some(from))
     }
@@ -88,24 +88,24 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         report: Verified<Signed<TimerReport>>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         if !self.core.executor.accepts_report(&report.body) {
-            return Err(Reject::WrongTimer);
+            return Err(DropReason::WrongTimer);
         }
         self.enqueue_item(BatchItem::TimerReport(report.into_inner()), Some(from))
     }
 
     /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
-    fn enqueue_item(&mut self, item: BatchItem, peer: Option<ReplicaId>) -> Result<(), Reject> {
+    fn enqueue_item(&mut self, item: BatchItem, peer: Option<ReplicaId>) -> Result<(), DropReason> {
         // At the primary, each backup has a separate quota for the items that it forwards.
         // Otherwise a client could fill its own queue here to keep out a request that a backup is
         // waiting for, and the backup would blame the primary (NC-2).
-        let room = match peer {
-            Some(backup) if self.core.agreement.views().is_primary() => Room::Of(backup),
-            _ => Room::Common,
+        let quota = match peer {
+            Some(backup) if self.core.agreement.views().is_primary() => Quota::ForwardedBy(backup),
+            _ => Quota::Common,
         };
-        if !self.mempool.add(item.clone(), room, &self.core) {
-            return Err(Reject::Duplicate);
+        if !self.mempool.add(item.clone(), quota, &self.core) {
+            return Err(DropReason::Duplicate);
         }
         if self.is_awaiting_execution(&item) {
             self.mempool.mark_proposed(&item);
@@ -153,7 +153,7 @@ impl Replica {
         let batches = open.filter_map(|(_, digest)| self.core.batches.get(*digest));
         for item in batches.flat_map(|batch| batch.items()) {
             if self.core.executor.is_open(item, self.core.wall_clock) {
-                self.mempool.add(item.clone(), Room::Common, &self.core);
+                self.mempool.add(item.clone(), Quota::Common, &self.core);
             }
         }
     }

@@ -21,7 +21,7 @@ use quorate_core::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
 use quorate_core::types::{Digest, Nonce, ReplicaId, Seq};
 use quorate_execution::{Executor, UsesProgramsError, may_use_programs};
 use quorate_message::{
-    ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, Reject, Verified,
+    ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, DropReason, Verified,
     VerifiedStartAnswer,
 };
 use quorate_pbft as pbft;
@@ -359,13 +359,17 @@ impl Replica {
     // The start query: after a restart and in each new epoch, a replica asks its peers for its own
     // latest signatures before it votes, to find out whether its disk has lost any (ST-4, ST-5).
 
-    pub(crate) fn on_start_query(&mut self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
+    pub(crate) fn on_start_query(
+        &mut self,
+        from: ReplicaId,
+        nonce: Nonce,
+    ) -> Result<(), DropReason> {
         self.core.participation.on_start_query(from, &mut self.out);
 
         // An answer is much larger than the query, so we answer the same query again only if our
         // earlier answer was lost.
         if !self.sync.try_answer_start(from, nonce, self.core.now) {
-            return Err(Reject::Duplicate);
+            return Err(DropReason::Duplicate);
         }
         self.epochs.answer_start_query(from, nonce, &self.core, &mut self.out);
         Ok(())
@@ -378,7 +382,7 @@ impl Replica {
         &mut self,
         from: ReplicaId,
         answer: VerifiedStartAnswer,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         self.core.participation.require_open_query(answer.nonce)?;
         self.core.agreement.compare_log_with(&answer);
         if self.core.agreement.is_halted() {

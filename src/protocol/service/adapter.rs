@@ -6,6 +6,7 @@
 
 use crate::{Caller, Context, Data, Denial, Expiry, KeyRange, Service, ServiceError, Snapshot};
 use crate::{Touched, codec};
+use quorate_core::Frozen;
 use quorate_core::hex::hex;
 use quorate_core::types::ClientId;
 use quorate_core::wire::{self, Blob};
@@ -16,11 +17,11 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-const OPERATION: u8 = 0;
-const QUERY: u8 = 1;
+const OPERATION: Frozen<u8> = 0;
+const QUERY: Frozen<u8> = 1;
 
-const RESULT: u8 = 0;
-const ERROR: u8 = 1;
+const RESULT: Frozen<u8> = 0;
+const ERROR: Frozen<u8> = 1;
 
 /// How much of a request, and of a panic's message, goes into the report of that panic.
 const MAX_REPORTED_CHARACTERS: usize = 400;

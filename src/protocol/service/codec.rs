@@ -7,6 +7,7 @@
 
 use crate::ServiceError;
 use bincode::config::legacy;
+use quorate_core::Frozen;
 use serde::Serialize;
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess,
@@ -17,13 +18,13 @@ use std::fmt;
 use std::marker::PhantomData;
 
 /// Maximum nesting of values.
-pub(crate) const MAX_DEPTH: usize = 64;
+pub(crate) const MAX_DEPTH: Frozen<usize> = 64;
 
 /// Maximum values for each byte of input. Structs and units take no bytes of their own.
-const VALUES_PER_BYTE: usize = 8;
+const VALUES_PER_BYTE: Frozen<usize> = 8;
 
 /// Values that any input may have in addition.
-const FREE_VALUES: usize = 1_024;
+const FREE_VALUES: Frozen<usize> = 1_024;
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, ServiceError> {
     bincode::serde::encode_to_vec(value, legacy()).map_err(|_| ServiceError::Unencodable)

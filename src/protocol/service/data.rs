@@ -12,7 +12,7 @@ use std::time::Duration;
 /// If a stored value does not have the requested type, it appears to be missing, and the request
 /// fails with [`ServiceError::UnreadableValue`], whatever the service returns.
 pub struct Snapshot<'a> {
-    source: Source<'a>,
+    source: SnapshotSource<'a>,
     check: &'a AccessCheck,
 }
 
@@ -47,7 +47,7 @@ impl AccessCheck {
     }
 }
 
-enum Source<'a> {
+enum SnapshotSource<'a> {
     Query(&'a raw::RawSnapshot<'a>),
     Operation(raw::RawSnapshot<'a>),
 }
@@ -60,7 +60,7 @@ impl<'a> Snapshot<'a> {
         query: impl FnOnce(&Snapshot<'_>) -> T,
     ) -> Result<T, ServiceError> {
         let check = AccessCheck::new(declared);
-        let response = query(&Snapshot { source: Source::Query(raw), check: &check });
+        let response = query(&Snapshot { source: SnapshotSource::Query(raw), check: &check });
         check.failure.into_inner().map_or(Ok(response), Err)
     }
 
@@ -84,8 +84,8 @@ impl<'a> Snapshot<'a> {
 
     fn raw(&self) -> &raw::RawSnapshot<'a> {
         match &self.source {
-            Source::Query(raw) => raw,
-            Source::Operation(raw) => raw,
+            SnapshotSource::Query(raw) => raw,
+            SnapshotSource::Operation(raw) => raw,
         }
     }
 
@@ -121,7 +121,7 @@ impl<'a> Data<'a> {
 
     /// Read-only access, to read ranges or to share code with queries.
     pub fn snapshot(&self) -> Snapshot<'_> {
-        Snapshot { source: Source::Operation(self.raw.snapshot()), check: &self.check }
+        Snapshot { source: SnapshotSource::Operation(self.raw.snapshot()), check: &self.check }
     }
 
     /// Sets the value of a key.

@@ -7,7 +7,7 @@
 use super::outcome::Recipient;
 use super::output::Output;
 use quorate_core::types::{Committee, Instant, Nonce, ReplicaId, Span};
-use quorate_message::{ClientMessage, Reject};
+use quorate_message::{ClientMessage, DropReason};
 use std::collections::BTreeSet;
 
 /// How long a confirmation is valid, counted from its query.
@@ -89,11 +89,11 @@ impl Confirmation {
 
     /// Requires that a member has not confirmed the current query yet. The caller asks this before
     /// it checks the signature, which takes long.
-    pub(super) fn require_open(&self, from: ReplicaId, nonce: Nonce) -> Result<(), Reject> {
+    pub(super) fn require_open(&self, from: ReplicaId, nonce: Nonce) -> Result<(), DropReason> {
         if self.asked.is_none() || nonce != self.nonce {
-            return Err(Reject::WrongNonce);
+            return Err(DropReason::WrongNonce);
         }
-        if self.confirmed.contains(&from) { Err(Reject::Duplicate) } else { Ok(()) }
+        if self.confirmed.contains(&from) { Err(DropReason::Duplicate) } else { Ok(()) }
     }
 
     /// Counts the confirmation of a member.
@@ -102,7 +102,7 @@ impl Confirmation {
         from: ReplicaId,
         nonce: Nonce,
         committee: Committee,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         self.require_open(from, nonce)?;
         self.confirmed.insert(from);
         let asked = self.asked.expect("the query is open");

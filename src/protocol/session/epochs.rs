@@ -11,7 +11,7 @@ use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
 use quorate_core::wire::List;
 use quorate_message::verify::MAX_EPOCH_PROOFS;
 use quorate_message::{
-    ActiveEpoch, ClientMessage, EpochProof, Reject, VerifiedEpochProof, Verifier,
+    ActiveEpoch, ClientMessage, DropReason, EpochProof, VerifiedEpochProof, Verifier,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,10 +69,10 @@ impl<S: Scheme> Epochs<S> {
         from: ReplicaId,
         epoch: Epoch,
         out: &mut Output,
-    ) -> Result<Verifier<&S>, Reject> {
+    ) -> Result<Verifier<&S>, DropReason> {
         if epoch > self.latest().number() {
             self.ask(now, from, out);
-            return Err(Reject::OtherEpoch);
+            return Err(DropReason::OtherEpoch);
         }
         let known = match epoch.0.checked_sub(1) {
             None => &self.first,
@@ -97,14 +97,14 @@ impl<S: Scheme> Epochs<S> {
         from: ReplicaId,
         epoch_proofs: Vec<EpochProof>,
         out: &mut Output,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         // One answer to each query: bad epoch proofs cost many signature checks.
         let query = self.asked.get_mut(&from).filter(|query| query.is_open);
-        let query = query.ok_or(Reject::Unrequested)?;
+        let query = query.ok_or(DropReason::Unrequested)?;
         query.is_open = false;
         let asked_after = query.after;
         if epoch_proofs.len() > MAX_EPOCH_PROOFS {
-            return Err(Reject::TooLarge);
+            return Err(DropReason::TooLarge);
         }
         let is_full = epoch_proofs.len() == MAX_EPOCH_PROOFS;
         let latest = Arc::clone(self.latest());
@@ -121,7 +121,7 @@ impl<S: Scheme> Epochs<S> {
                 self.ask(now, from, out);
             }
         }
-        if is_new { Ok(()) } else { Err(Reject::OldCertificate) }
+        if is_new { Ok(()) } else { Err(DropReason::OldCertificate) }
     }
 }
 

@@ -130,7 +130,7 @@ pub fn newest_in_queue(name: &[u8], created: u64) -> Range {
 
 /// The place of a key in a queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum QueuePosition {
     /// The key leads.
     First {
         /// The revision at which the key was created: the fencing token.
@@ -151,16 +151,16 @@ pub enum Place {
     Nowhere,
 }
 
-impl Place {
+impl QueuePosition {
     /// Finds a key among the items that [`queue`] returned at a revision.
-    pub fn of(key: &[u8], items: &[Item], revision: u64) -> Place {
+    pub fn of(key: &[u8], items: &[Item], revision: u64) -> QueuePosition {
         let Some(index) = items.iter().position(|item| *item.key == *key) else {
-            return Place::Nowhere;
+            return QueuePosition::Nowhere;
         };
         match items[..index].last() {
-            None => Place::First { created: items[index].created, revision },
+            None => QueuePosition::First { created: items[index].created, revision },
             Some(before) => {
-                Place::Behind { key: before.key.clone(), created: before.created, revision }
+                QueuePosition::Behind { key: before.key.clone(), created: before.created, revision }
             }
         }
     }
@@ -172,11 +172,11 @@ impl Place {
         mut items: Vec<Item>,
         has_older: bool,
         revision: u64,
-    ) -> Option<Place> {
+    ) -> Option<QueuePosition> {
         items.sort_by(|one, other| (one.created, &one.key).cmp(&(other.created, &other.key)));
-        match Place::of(key, &items, revision) {
-            Place::First { .. } if has_older => None,
-            Place::Nowhere => None,
+        match QueuePosition::of(key, &items, revision) {
+            QueuePosition::First { .. } if has_older => None,
+            QueuePosition::Nowhere => None,
             place => Some(place),
         }
     }
@@ -240,7 +240,7 @@ mod tests {
             Item { key, value, created: lease.0, modified: lease.0, version: 1, lease, writer }
         };
         let place = |lease, has_older| {
-            Place::among_newest(
+            QueuePosition::among_newest(
                 &item(lease).key,
                 vec![item(LeaseId(3)), item(LeaseId(2))],
                 has_older,
@@ -249,9 +249,12 @@ mod tests {
         };
         assert_eq!(
             place(LeaseId(3), true),
-            Some(Place::Behind { key: item(LeaseId(2)).key, created: 2, revision: 9 })
+            Some(QueuePosition::Behind { key: item(LeaseId(2)).key, created: 2, revision: 9 })
         );
-        assert_eq!(place(LeaseId(2), false), Some(Place::First { created: 2, revision: 9 }));
+        assert_eq!(
+            place(LeaseId(2), false),
+            Some(QueuePosition::First { created: 2, revision: 9 })
+        );
         assert_eq!((place(LeaseId(2), true), place(LeaseId(4), false)), (None, None));
     }
 

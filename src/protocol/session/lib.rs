@@ -85,22 +85,22 @@
 //! Processes exit without notice, so the state evicts the least recently used sessions. A replay of
 //! an evicted session's request must not create it again, or it would be executed a second time.
 //! Remembering all evicted sessions would defeat the eviction. Instead, each session is named after
-//! a recent sequence number, `born`, and the state keeps one number for each client: its **floor**,
-//! the highest `born` that it has evicted. If the session born at 500 is evicted, no session born
-//! at 500 or earlier can be created any more (CL-14).
+//! a recent sequence number, `valid_from`, and the state keeps one number for each client: its
+//! **floor**, the highest `valid_from` that it has evicted. If a session valid from 500 is evicted,
+//! no session valid from 500 or earlier can be created any more (CL-14).
 //!
 //! So before its first request, after an expiry and after an idle time, a process asks the replicas
-//! for a `born` (CL-16). With [`Session::stay_ready`], it does so in advance. Its numbers continue
-//! across sessions, and it stores nothing on disk.
+//! for a `valid_from` (CL-16). With [`Session::stay_ready`], it does so in advance. Its numbers
+//! continue across sessions, and it stores nothing on disk.
 
 mod answers;
 mod arrivals;
-mod birth;
 mod confirmation;
 mod delivery;
 mod epochs;
 pub mod lease;
 pub mod mirror;
+mod new_session;
 pub mod outcome;
 mod output;
 mod pacing;

@@ -4,7 +4,7 @@ use quorate_core::types::{ReplicaId, RequestNumber, Seq};
 use quorate_core::wire::Blob;
 use quorate_kv::KvResult;
 use quorate_receipt::Receipt;
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 
 /// Identifies a bundle or a read. Its outcomes are reported with it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -43,7 +43,7 @@ pub enum TicketOutcome {
     /// The operations may have been executed, or may still be. Do not treat this as a failure.
     Unknown {
         /// Why the replicas last refused the request; `None` if only the deadline passed.
-        declined: Option<Refusal>,
+        declined: Option<SessionRefusal>,
     },
     /// The window was full until the deadline, or too few replicas responded to start a session.
     /// Nothing was signed, so the operations will never be executed.
@@ -93,7 +93,7 @@ pub enum ReceiptFailure {
     )]
     NoRoom,
     /// The replicas deleted the results before they had signed them.
-    #[error("the operations were executed, but there are no receipts: {}", Refusal::Expired)]
+    #[error("the operations were executed, but there are no receipts: {}", SessionRefusal::Expired)]
     Expired,
 }
 
@@ -231,7 +231,7 @@ pub enum ReadFailure {
     TimedOut,
     /// The read had to be ordered, and the replicas refused the request.
     #[error("the replicas refused the read: {0}")]
-    Declined(#[doc(hidden)] Refusal),
+    Declined(#[doc(hidden)] SessionRefusal),
 }
 
 /// Why a session does not accept a request now.

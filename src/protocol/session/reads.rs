@@ -26,7 +26,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::transport::SMALL_BYTES;
-use quorate_message::{ClientMessage, Reject};
+use quorate_message::{ClientMessage, DropReason};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum reads in progress, including those that are being ordered.
@@ -210,12 +210,12 @@ impl QuorumRead {
     }
 
     /// Checks that a replica was asked, and has not answered yet.
-    fn check_sender(&self, replica: ReplicaId) -> Result<(), Reject> {
+    fn check_sender(&self, replica: ReplicaId) -> Result<(), DropReason> {
         if self.others_at.is_some() && !self.first_asked.contains(&replica) {
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         }
         if self.answers.of(replica).is_some() {
-            return Err(Reject::Duplicate);
+            return Err(DropReason::Duplicate);
         }
         Ok(())
     }
@@ -420,19 +420,19 @@ impl Reads {
         operation: Digest,
         (result, changed): (Blob, Seq),
         out: &mut Output,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let Some(read) = self.by_quorum.get(&number) else {
             if self.accepted.note_late_answer(from, number, &result) {
                 out.count_wrong_answer(from);
             }
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         };
         if operation != read.digest {
-            return Err(Reject::WrongDigest);
+            return Err(DropReason::WrongDigest);
         }
         read.check_sender(from)?;
         if !read.needs_equal_answers() && result.len() > MAX_STATE_BYTES {
-            return Err(Reject::TooLarge);
+            return Err(DropReason::TooLarge);
         }
 
         let room = || MAX_KEPT_BYTES.saturating_sub(self.kept_bytes());
@@ -509,8 +509,8 @@ impl Reads {
         from: ReplicaId,
         number: RequestNumber,
         out: &mut Output,
-    ) -> Result<(), Reject> {
-        let read = self.by_quorum.get_mut(&number).ok_or(Reject::Unrequested)?;
+    ) -> Result<(), DropReason> {
+        let read = self.by_quorum.get_mut(&number).ok_or(DropReason::Unrequested)?;
         read.check_sender(from)?;
         read.answers.record(from, None);
         read.end_by(now.plus(self.settings.read_timeout), self.committee);

@@ -16,7 +16,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::List;
 use quorate_message::{
-    ClientMessage, EpochProof, ReceiptBody, Reject, Request, Signed, Verified, VerifiedGenesis,
+    ClientMessage, DropReason, EpochProof, ReceiptBody, Request, Signed, Verified, VerifiedGenesis,
 };
 use quorate_receipt::Receipt;
 use std::collections::BTreeMap;
@@ -165,22 +165,22 @@ impl ReceiptCollector {
         from: ReplicaId,
         epoch: Epoch,
         receipt: &ReceiptBody,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         if receipt.client != self.client || receipt.by != from {
-            return Err(Reject::NotFromAuthor);
+            return Err(DropReason::NotFromAuthor);
         }
-        let expected = self.expected(receipt.number).ok_or(Reject::Unrequested)?;
+        let expected = self.expected(receipt.number).ok_or(DropReason::Unrequested)?;
         if epoch < self.epoch {
-            return Err(Reject::OtherEpoch);
+            return Err(DropReason::OtherEpoch);
         }
         if expected.signed.contains_key(&from) || !self.is_needed(receipt.number) {
-            return Err(Reject::Duplicate);
+            return Err(DropReason::Duplicate);
         }
         if receipt.seq != expected.seq
             || receipt.operation != expected.operation
             || receipt.result != expected.result
         {
-            return Err(Reject::WrongDigest);
+            return Err(DropReason::WrongDigest);
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Ordered operations: assigns their numbers, counts the replies, and retries.
 //!
 //! A **bundle** is a list of operations that travel in one signed request, for one or more callers.
-//! Each operation gets a number when its bundle leaves the [`Queue`], and is then **open** until `W`
-//! replicas have reported the same result for it, or a quorum has done so tentatively.
+//! Each operation gets a number when its bundle leaves the [`Queue`], and is then **open** until
+//! `W` replicas have reported the same result for it, or a quorum has done so tentatively.
 
 use super::delivery::{Delivery, Sent};
 use super::outcome::{
@@ -20,15 +20,15 @@ use quorate_core::types::{
 };
 use quorate_core::wire::Blob;
 use quorate_message::transport::SMALL_BYTES;
-use quorate_message::{Command, Parameters, Reject, Reply, ReplyOutcome, Request, Signed};
-use quorate_state::{Refusal, clients};
+use quorate_message::{Command, DropReason, Parameters, Reply, ReplyOutcome, Request, Signed};
+use quorate_state::{SessionRefusal, clients};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Time without a result after which a session may have been evicted (CL-16).
 const MAX_IDLE: Span = Span::seconds(2);
 
 /// The identity that signs the requests.
-pub(super) struct Author {
+pub(super) struct RequestSigner {
     pub(super) client: ClientId,
     pub(super) session: SessionId,
     pub(super) cluster: ClusterId,
@@ -54,7 +54,7 @@ struct Report {
 /// completes the count has the full result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ReportedOutcome {
-    Refused(Refusal),
+    Refused(SessionRefusal),
     Executed(Digest),
 }
 
@@ -99,8 +99,8 @@ enum Receipts {
 
 struct Bundle {
     sharing: Sharing,
-    /// The callers in the order of their operations, each with the count of those. A caller that has
-    /// abandoned its operations has no ticket.
+    /// The callers in the order of their operations, each with the count of those. A caller that
+    /// has abandoned its operations has no ticket.
     callers: Vec<(Option<Ticket>, usize)>,
     operations: Vec<Blob>,
     outcomes: Vec<Option<Done>>,
@@ -110,9 +110,9 @@ struct Bundle {
     deadline: Option<Instant>,
     receipts: Receipts,
     /// Replicas that refuse to queue the request, and why.
-    refusals: Tally<Refusal>,
+    refusals: Tally<SessionRefusal>,
     /// Why the request was last refused without an outcome.
-    declined: Option<Refusal>,
+    declined: Option<SessionRefusal>,
 }
 
 impl Bundle {
@@ -128,7 +128,7 @@ impl Bundle {
 
 /// All bundles and ordered reads without an outcome.
 pub(super) struct Requests {
-    author: Author,
+    author: RequestSigner,
     config: Config,
     /// The highest number assigned to an operation.
     used: RequestNumber,
@@ -145,15 +145,15 @@ pub(super) struct Requests {
     /// When the session began or last had a result. None if it must not be used again once it is
     /// idle.
     active_at: Option<Instant>,
-    /// The lowest `born` that the next session may have.
-    min_born: Seq,
+    /// The lowest `valid_from` that the next session may have.
+    min_valid_from: Seq,
     /// The replicas that reported an expiry in this session.
     expiries: BTreeSet<ReplicaId>,
     accepted: AcceptedResults,
 }
 
 impl Requests {
-    pub(super) fn new(author: Author, config: Config) -> Requests {
+    pub(super) fn new(author: RequestSigner, config: Config) -> Requests {
         Requests {
             author,
             config,
@@ -166,7 +166,7 @@ impl Requests {
             queue: Queue::default(),
             delivery: Delivery::new(config.committee, &config.parameters, config.settings),
             active_at: None,
-            min_born: Seq::GENESIS,
+            min_valid_from: Seq::GENESIS,
             expiries: BTreeSet::new(),
             accepted: AcceptedResults::default(),
         }
@@ -179,20 +179,22 @@ impl Requests {
             && !self.queue.is_empty()
     }
 
-    /// When a process that has had a session asks for the next `born` in advance. None while
+    /// When a process that has had a session asks for the next `valid_from` in advance. None while
     /// operations are open.
     pub(super) fn renewal_due(&self) -> Option<Instant> {
         let due = self.active_at.map_or(Instant(0), |active_at| active_at.plus(MAX_IDLE.halved()));
-        (self.min_born > Seq::GENESIS && self.lowest_needed().is_none() && self.queue.is_empty())
-            .then_some(due)
+        (self.min_valid_from > Seq::GENESIS
+            && self.lowest_needed().is_none()
+            && self.queue.is_empty())
+        .then_some(due)
     }
 
-    /// Signs further requests for this `born`, unless it is too low.
-    pub(super) fn begin_session(&mut self, now: Instant, born: Seq) {
-        // Replicas treat a lower `born` of the same process as expired.
-        if born >= self.min_born {
-            self.author.session.born = born;
-            self.min_born = born;
+    /// Signs further requests for this `valid_from`, unless it is too low.
+    pub(super) fn begin_session(&mut self, now: Instant, valid_from: Seq) {
+        // Replicas treat a lower `valid_from` of the same process as expired.
+        if valid_from >= self.min_valid_from {
+            self.author.session.valid_from = valid_from;
+            self.min_valid_from = valid_from;
             self.active_at = Some(now);
             self.expiries.clear();
         }
@@ -207,10 +209,10 @@ impl Requests {
         &mut self,
         from: ReplicaId,
         number: RequestNumber,
-    ) -> Result<usize, Reject> {
+    ) -> Result<usize, DropReason> {
         // Replicas report the same about numbers that this process has acknowledged itself.
         if number.min(self.used) <= self.acknowledged() {
-            return Err(Reject::Acknowledged);
+            return Err(DropReason::Acknowledged);
         }
         self.expiries.insert(from);
         Ok(self.expiries.len())
@@ -225,11 +227,11 @@ impl Requests {
     /// They may have been executed, and another session would execute them again.
     pub(super) fn end_session(&mut self, out: &mut Output) {
         for first in Vec::from_iter(self.bundles.keys().copied()) {
-            self.decline(first, Refusal::Expired, out);
+            self.decline(first, SessionRefusal::Expired, out);
             self.remove(first);
         }
         self.active_at = None;
-        self.min_born = self.author.session.born.next();
+        self.min_valid_from = self.author.session.valid_from.next();
     }
 
     /// The number of reads that are being ordered.
@@ -451,30 +453,30 @@ impl Requests {
         from: ReplicaId,
         reply: Reply,
         out: &mut Output,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         if reply.client != self.author.client {
-            return Err(Reject::NotFromAuthor);
+            return Err(DropReason::NotFromAuthor);
         }
         if self.accepted.note_late_reply(from, &reply) {
             out.count_wrong_answer(from);
         }
         if reply.number <= self.acknowledged() {
-            return Err(Reject::Acknowledged);
+            return Err(DropReason::Acknowledged);
         }
         let Some(operation) = self.open.get_mut(&reply.number) else {
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         };
 
         // The digest covers the session and the key. So a reply for the same number of another
         // process, or of an earlier session, cannot pass for ours.
         if operation.digest != reply.operation {
-            return Err(Reject::WrongDigest);
+            return Err(DropReason::WrongDigest);
         }
         let outcome = match &reply.outcome {
             ReplyOutcome::Refused(refusal) => ReportedOutcome::Refused(*refusal),
             ReplyOutcome::Executed(result) => {
                 if result.len() as u64 > self.config.parameters.result_bytes {
-                    return Err(Reject::TooLarge);
+                    return Err(DropReason::TooLarge);
                 }
                 ReportedOutcome::Executed(Digest::of(result))
             }
@@ -483,7 +485,7 @@ impl Requests {
         // Replies may overtake each other. An old refusal must not replace the result.
         let is_stale = |known: &Report| *known == report || known.rank() > report.rank();
         if operation.reports.of(from).is_some_and(is_stale) {
-            return Err(Reject::Duplicate);
+            return Err(DropReason::Duplicate);
         }
         let bundle = operation.bundle;
         let matching = operation.reports.record(from, report);
@@ -530,25 +532,25 @@ impl Requests {
         from: ReplicaId,
         reply: Reply,
         out: &mut Output,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         if reply.client != self.author.client {
-            return Err(Reject::NotFromAuthor);
+            return Err(DropReason::NotFromAuthor);
         }
         if !self.expects_tentative_reply(reply.number) {
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         }
         let operation = self.open.get_mut(&reply.number).expect("an expected number is open");
         if operation.digest != reply.operation {
-            return Err(Reject::WrongDigest);
+            return Err(DropReason::WrongDigest);
         }
         let result = match &reply.outcome {
             ReplyOutcome::Executed(result) if result.len() <= SMALL_BYTES => Digest::of(result),
             ReplyOutcome::Executed(_) | ReplyOutcome::Refused(_) => {
-                return Err(Reject::Unrequested);
+                return Err(DropReason::Unrequested);
             }
         };
         if operation.tentative.of(from).is_some_and(|known| known.view >= reply.view) {
-            return Err(Reject::Duplicate);
+            return Err(DropReason::Duplicate);
         }
 
         // The replies stand for commits, so we count them like commits: a quorum, in one view.
@@ -589,17 +591,17 @@ impl Requests {
         &mut self,
         from: ReplicaId,
         number: RequestNumber,
-        refusal: Refusal,
+        refusal: SessionRefusal,
         out: &mut Output,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let (first, bundle) =
-            self.bundles.range_mut(..=number).next_back().ok_or(Reject::Unrequested)?;
+            self.bundles.range_mut(..=number).next_back().ok_or(DropReason::Unrequested)?;
         let is_within = number.0 - first.0 < bundle.operations.len() as u64;
         if !is_within {
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         }
         if bundle.refusals.of(from) == Some(&refusal) {
-            return Err(Reject::Duplicate);
+            return Err(DropReason::Duplicate);
         }
         let first = *first;
         if bundle.refusals.record(from, refusal) >= self.config.committee.quorum() {
@@ -609,7 +611,7 @@ impl Requests {
     }
 
     /// Ends the wait for a bundle that the replicas refuse without an outcome.
-    fn decline(&mut self, first: RequestNumber, refusal: Refusal, out: &mut Output) {
+    fn decline(&mut self, first: RequestNumber, refusal: SessionRefusal, out: &mut Output) {
         let bundle = self.bundles.get_mut(&first).expect("only open bundles are declined");
         bundle.declined = Some(refusal);
         self.stop_waiting(first, out);
@@ -778,13 +780,13 @@ impl Requests {
 }
 
 fn sign(
-    author: &Author,
+    author: &RequestSigner,
     first: RequestNumber,
     acknowledged: RequestNumber,
     operations: &[Blob],
 ) -> Signed<Request> {
     let operations = operations.to_vec().into();
-    let Author { client, session, .. } = *author;
+    let RequestSigner { client, session, .. } = *author;
     let key = author.signer.key();
     let body = Request { client, key, session, first, acknowledged, operations };
     Signed::sign(body, &author.cluster, &*author.signer)
@@ -802,7 +804,7 @@ mod invariants {
                 counted: bundles, open, without_room, awaiting_receipts, executed, expiries;
                 nested: queue, delivery, accepted;
                 single: author;
-                fixed: config, used, active_at, min_born;
+                fixed: config, used, active_at, min_valid_from;
             });
             inspection.is_current("the committee for requests", config.committee);
             let mut sent = bundles.values().map(|bundle| &bundle.sent);

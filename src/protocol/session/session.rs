@@ -1,14 +1,14 @@
 //! The session: the protocol of one process of a client, without input and output (see [`super`]).
 
-use super::birth::BirthQuery;
 use super::confirmation::Confirmation;
 use super::epochs::Epochs;
+use super::new_session::NewSessionQuery;
 use super::outcome::{Recipient, SubmitError, Ticket, TicketOutcome};
 use super::output::Output;
 use super::queue::{Sharing, Submission};
 use super::reads::{MAX_READS, Query, Reads};
 use super::receipt_collection::ReceiptCollector;
-use super::requests::{Author, Config, Requests};
+use super::requests::{Config, RequestSigner, Requests};
 use super::settings::ClientSettings;
 use super::views::Views;
 use super::watches::{WatchId, WatchProgress, Watches};
@@ -23,10 +23,10 @@ use quorate_message::batch::Lane;
 use quorate_message::stream::Page;
 use quorate_message::transport::{MAX_OFFERED, SMALL_BYTES};
 use quorate_message::{
-    ActiveEpoch, ClientMessage, EpochProof, Parameters, ReceiptBody, Reject, ResponseHead, Signed,
-    ToClient, VerifiedGenesis,
+    ActiveEpoch, ClientMessage, DropReason, EpochProof, Parameters, ReceiptBody, ResponseHead,
+    Signed, ToClient, VerifiedGenesis,
 };
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 use quorate_state::stream::{Position, Topic};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,8 +113,8 @@ pub struct Session<S> {
     unconfirmed: BTreeMap<ReplicaId, UnconfirmedAnswers>,
     settings: ClientSettings,
     epochs: Epochs<S>,
-    birth: BirthQuery,
-    /// Whether it asks for `born` in advance.
+    new_session: NewSessionQuery,
+    /// Whether it asks for `valid_from` in advance.
     stays_ready: bool,
     /// How many tickets were given for submitted operations.
     submissions: u64,
@@ -134,7 +134,7 @@ impl<S: Scheme> Session<S> {
         let committee = genesis.committee();
         let session = SessionId::first(process);
         let nonce = process.first_nonce();
-        let author = Author { client, session, cluster: genesis.cluster(), signer };
+        let author = RequestSigner { client, session, cluster: genesis.cluster(), signer };
         let parameters = genesis.parameters;
         let config = Config { committee, parameters, settings };
         let can_change = !genesis.admins.keys.is_empty();
@@ -145,7 +145,7 @@ impl<S: Scheme> Session<S> {
             unconfirmed: BTreeMap::new(),
             settings,
             epochs: Epochs::new(ActiveEpoch::first(genesis), scheme, settings.retry_interval),
-            birth: BirthQuery::new(nonce, settings),
+            new_session: NewSessionQuery::new(nonce, settings),
             stays_ready: false,
             submissions: 0,
             views: Views::default(),
@@ -161,8 +161,8 @@ impl<S: Scheme> Session<S> {
         session
     }
 
-    /// Keeps a recent `born` between operations, so that one after a pause need not wait for it
-    /// (CL-16). After the first operation, a timer then always runs.
+    /// Keeps a recent `valid_from` between operations, so that one after a pause need not wait for
+    /// it (CL-16). After the first operation, a timer then always runs.
     pub fn stay_ready(&mut self) {
         self.stays_ready = true;
     }
@@ -344,9 +344,9 @@ impl<S: Scheme> Session<S> {
         }
     }
 
-    /// Gives up a read or a caller's operations, so that their outcome is not reported. Their numbers
-    /// can be acknowledged once nobody else waits for the same bundle. Returns false if they are not
-    /// open.
+    /// Gives up a read or a caller's operations, so that their outcome is not reported. Their
+    /// numbers can be acknowledged once nobody else waits for the same bundle. Returns false if
+    /// they are not open.
     ///
     /// Once [`Session::acknowledged`] has passed its numbers and a later request was executed,
     /// the bundle was executed before that request or never will be.
@@ -397,12 +397,12 @@ impl<S: Scheme> Session<S> {
         now: Instant,
         from: ReplicaId,
         message: ToClient,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         // Only members count towards a quorum. A replica that we do not know may belong to a later
         // epoch, and can still lead us there.
         let may_be_later = matches!(message, ToClient::EpochProofs(_) | ToClient::Confirmed(..));
         if !may_be_later && !self.committee.has(from) {
-            return Err(Reject::UnknownAuthor);
+            return Err(DropReason::UnknownAuthor);
         }
         self.requests.delivery.note_heard(from, now);
         if message.result_bytes() > SMALL_BYTES {
@@ -431,14 +431,14 @@ impl<S: Scheme> Session<S> {
             ToClient::Tentative(reply, _) => {
                 self.requests.on_tentative_reply(now, from, reply, &mut self.out)
             }
-            ToClient::Refused(_, number, Refusal::Expired) => self.on_expired(from, number),
+            ToClient::Refused(_, number, SessionRefusal::Expired) => self.on_expired(from, number),
             ToClient::Refused(_, number, refusal) => {
                 self.requests.on_not_queued(from, number, refusal, &mut self.out)
             }
             ToClient::ReadAnswer { result, .. }
                 if result.len() as u64 > self.parameters().result_bytes =>
             {
-                Err(Reject::TooLarge)
+                Err(DropReason::TooLarge)
             }
             ToClient::ReadAnswer { number, operation, result, changed, .. } => {
                 let answer = (result, changed);
@@ -452,23 +452,27 @@ impl<S: Scheme> Session<S> {
             }
             // We look up each open request in the marker's list, so a faulty replica could waste
             // our time with a long one.
-            ToClient::Marker(_, waiting) if waiting.len() > MAX_OFFERED => Err(Reject::TooLarge),
+            ToClient::Marker(_, waiting) if waiting.len() > MAX_OFFERED => {
+                Err(DropReason::TooLarge)
+            }
             ToClient::Marker(sent, waiting) => {
                 self.requests.on_marker(now, from, sent, &waiting, &mut self.out);
                 Ok(())
             }
-            ToClient::Ledger(..) => Err(Reject::Unrequested),
+            ToClient::Ledger(..) => Err(DropReason::Unrequested),
             ToClient::NotReady(number) => self.on_not_ready(now, from, number),
             ToClient::Receipt(epoch, receipt) => self.on_receipt(now, from, epoch, *receipt),
             ToClient::EpochProofs(epoch_proofs) => self.on_epoch_proofs(now, from, epoch_proofs.0),
             ToClient::Confirmed(epoch, signed) => self.on_confirmed(now, from, epoch, signed),
             ToClient::Session { nonce, executed, bound, view, .. } => {
                 self.views.record(from, view);
-                self.birth.add(from, nonce, (executed, bound), self.committee).map(|born| {
-                    if let Some(born) = born {
-                        self.requests.begin_session(now, born);
-                    }
-                })
+                self.new_session.add(from, nonce, (executed, bound), self.committee).map(
+                    |valid_from| {
+                        if let Some(valid_from) = valid_from {
+                            self.requests.begin_session(now, valid_from);
+                        }
+                    },
+                )
             }
         };
         self.advance(now);
@@ -497,9 +501,9 @@ impl<S: Scheme> Session<S> {
         now: Instant,
         from: ReplicaId,
         epoch: Epoch,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         if epoch < self.epochs.latest().number() {
-            return Err(Reject::OtherEpoch);
+            return Err(DropReason::OtherEpoch);
         }
         self.epochs.verifier(now, from, epoch, &mut self.out).map(drop)
     }
@@ -511,9 +515,9 @@ impl<S: Scheme> Session<S> {
         from: ReplicaId,
         epoch: Epoch,
         signed: Signed<message::Confirmation>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         if signed.body.client != self.client || signed.body.by != from {
-            return Err(Reject::NotFromAuthor);
+            return Err(DropReason::NotFromAuthor);
         }
         self.require_latest(now, from, epoch)?;
         self.confirmation.require_open(from, signed.body.nonce)?;
@@ -536,7 +540,7 @@ impl<S: Scheme> Session<S> {
     ///
     /// One faulty replica must not make our outcomes unknown. But one correct replica is enough,
     /// however far behind it is, because an expiry is permanent.
-    fn on_expired(&mut self, from: ReplicaId, number: RequestNumber) -> Result<(), Reject> {
+    fn on_expired(&mut self, from: ReplicaId, number: RequestNumber) -> Result<(), DropReason> {
         if self.requests.count_expiry(from, number)? >= self.committee.weak_quorum() {
             self.requests.end_session(&mut self.out);
             self.receipts.expire(&mut self.out);
@@ -580,11 +584,11 @@ impl<S: Scheme> Session<S> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let confirmation = self.confirmation.due().filter(|_| self.is_busy());
         let deadlines = [
-            self.requests.next_deadline(self.birth.due().is_none()),
+            self.requests.next_deadline(self.new_session.due().is_none()),
             self.reads.next_deadline(),
             self.watches.next_deadline(),
             self.receipts.next_deadline(),
-            self.birth.due().or(self.renewal_due()),
+            self.new_session.due().or(self.renewal_due()),
             confirmation,
         ];
         deadlines.into_iter().flatten().min()
@@ -635,7 +639,7 @@ impl<S: Scheme> Session<S> {
         now: Instant,
         from: ReplicaId,
         epoch_proofs: Vec<EpochProof>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         self.epochs.on_epoch_proofs(now, from, epoch_proofs, &mut self.out)?;
         self.begin_epoch(now);
         Ok(())
@@ -656,7 +660,7 @@ impl<S: Scheme> Session<S> {
         self.reads.begin_epoch(self.committee, latest.max_extension(), &mut self.out);
         self.watches.begin_epoch(now, self.committee, &mut self.out);
         self.receipts.begin_epoch(now, self.committee, latest.number());
-        self.birth.cancel();
+        self.new_session.cancel();
     }
 
     /// Handles the message that a replica cannot answer a read, or sign a receipt, now.
@@ -665,9 +669,9 @@ impl<S: Scheme> Session<S> {
         now: Instant,
         from: ReplicaId,
         number: RequestNumber,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         match self.reads.on_not_ready(now, from, number, &mut self.out) {
-            Err(Reject::Unrequested) if self.receipts.is_needed(number) => {
+            Err(DropReason::Unrequested) if self.receipts.is_needed(number) => {
                 self.receipts.schedule_early_retry(now, number);
                 Ok(())
             }
@@ -681,7 +685,7 @@ impl<S: Scheme> Session<S> {
         from: ReplicaId,
         epoch: Epoch,
         receipt: Signed<ReceiptBody>,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         self.receipts.require_expected(from, epoch, &receipt.body)?;
         let receipt = self.epochs.verifier(now, from, epoch, &mut self.out)?.verify(receipt)?;
         self.receipts.add(receipt, &self.epochs, &mut self.out);
@@ -693,7 +697,7 @@ impl<S: Scheme> Session<S> {
         self.requests.has_open()
             || self.reads.open() > 0
             || !self.watches.is_empty()
-            || self.birth.due().is_some()
+            || self.new_session.due().is_some()
     }
 
     fn confirm_if_busy(&mut self, now: Instant) {
@@ -723,9 +727,9 @@ impl<S: Scheme> Session<S> {
             self.requests.queue.push(Sharing::Alone, submission);
         }
         if self.requests.needs_session(now) || self.renewal_due().is_some_and(|due| due <= now) {
-            self.birth.ask_if_due(now, &mut self.out);
+            self.new_session.ask_if_due(now, &mut self.out);
         } else {
-            self.birth.cancel();
+            self.new_session.cancel();
             self.requests.send_queued(now, self.views.primary(self.committee), &mut self.out);
         }
     }
@@ -742,7 +746,7 @@ mod invariants {
             inspection.members = Some(self.epochs.latest().committee().for_clients());
             fields!(inspection, self => Session {
                 counted: unconfirmed;
-                nested: confirmation, epochs, birth, views, requests, reads, watches, receipts,
+                nested: confirmation, epochs, new_session, views, requests, reads, watches, receipts,
                     out;
                 fixed: client, committee, settings, stays_ready, submissions;
             });

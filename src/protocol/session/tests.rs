@@ -20,9 +20,9 @@ use quorate_core::types::{
 };
 use quorate_core::wire::{Blob, List};
 use quorate_message::{
-    ClientMessage, Genesis, Parameters, Reject, Reply, ReplyOutcome, Request, ToClient,
+    ClientMessage, DropReason, Genesis, Parameters, Reply, ReplyOutcome, Request, ToClient,
 };
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 use situations::Situation;
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ const SETTINGS: ClientSettings = ClientSettings {
 };
 
 /// A refusal after which the session signs the request again.
-const NO_ROOM: Refusal = Refusal::TooMuchKept { bytes: 7, limit: 7 };
+const NO_ROOM: SessionRefusal = SessionRefusal::TooMuchKept { bytes: 7, limit: 7 };
 
 fn replica_key(number: u16) -> SecretKey {
     SecretKey::from_seed(&[u8::try_from(number).expect("few replicas"); 32])
@@ -108,7 +108,7 @@ impl TestClient {
         let setup = Setup { client: ME, signer: Box::new(client_key()), genesis, scheme: Ed25519 };
         let now = Instant(1_000);
         let mut session = Session::new(setup, settings, SESSION.process);
-        session.requests.begin_session(now, SESSION.born);
+        session.requests.begin_session(now, SESSION.valid_from);
         let situation = Situation::initial(session.epoch());
         let mut client = TestClient { session, now, situation };
         client.enter_situation();
@@ -192,7 +192,7 @@ impl TestClient {
             | ClientMessage::EpochProofs(_)
             | ClientMessage::Ledger(..)
             | ClientMessage::Marker(..)
-            | ClientMessage::Grant(_)
+            | ClientMessage::Credit(_)
             | ClientMessage::CancelWatch(_)
             | ClientMessage::Confirm(_) => None,
         });
@@ -211,12 +211,12 @@ fn executed(number: u64, seq: u64, operation: &str, result: &str) -> Reply {
     }
 }
 
-fn refused(number: u64, seq: u64, operation: &str, refusal: Refusal) -> Reply {
+fn refused(number: u64, seq: u64, operation: &str, refusal: SessionRefusal) -> Reply {
     Reply { outcome: ReplyOutcome::Refused(refusal), ..executed(number, seq, operation, "") }
 }
 
 fn expired(number: u64) -> ToClient {
-    ToClient::Refused(Epoch::FIRST, RequestNumber(number), Refusal::Expired)
+    ToClient::Refused(Epoch::FIRST, RequestNumber(number), SessionRefusal::Expired)
 }
 
 fn done(seq: u64, result: &str) -> Done {

@@ -205,7 +205,7 @@ mod tests {
     use super::*;
     use quorate_core::types::{ClientId, View};
     use quorate_kv::KvRefusal;
-    use quorate_state::Refusal;
+    use quorate_state::SessionRefusal;
 
     fn reply(number: u64, result: &str) -> Reply {
         Reply {
@@ -225,7 +225,7 @@ mod tests {
         let mut counts = |from, reply| accepted.note_late_reply(ReplicaId(from), &reply);
         assert!(!counts(0, Reply { view: View(9), ..reply(1, "true") }));
         assert!(!counts(0, Reply { operation: Digest::of(b"other"), ..reply(1, "false") }));
-        let outcome = ReplyOutcome::Refused(Refusal::Expired);
+        let outcome = ReplyOutcome::Refused(SessionRefusal::Expired);
         assert!(!counts(0, Reply { outcome, ..reply(1, "") }));
         assert!(counts(1, Reply { seq: Seq(6), ..reply(1, "true") }));
         assert!(counts(2, reply(1, "false")));

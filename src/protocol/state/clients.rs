@@ -7,6 +7,7 @@ use super::rights::{Rights, Touched};
 use super::tree::{KeyRange, Tree};
 use super::work::{ITEM, Meter, Work};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Timestamp};
@@ -14,19 +15,19 @@ use quorate_core::wire::{self, Blob, List, MAX_BYTES};
 use std::collections::BTreeSet;
 
 /// The price of comparing the keys of an operation with one range of the client's rights.
-const RIGHT: Work = Work(10);
+const RIGHT: Frozen<Work> = Work(10);
 
 /// Maximum keys of a client: the current ones, and previous ones that are still valid.
-pub const MAX_KEYS: usize = 4;
+pub const MAX_KEYS: Frozen<usize> = 4;
 
 /// The prefix of the clients' entries.
-const CLIENTS: &[u8] = b"service/client/";
+const CLIENTS: Frozen<&[u8]> = b"service/client/";
 
 /// The prefix of the entries that find clients by name, key or owner.
-const INDEX: &[u8] = b"service/client-of/";
+const INDEX: Frozen<&[u8]> = b"service/client-of/";
 
 /// The entry with the number of the next client.
-const NEXT: &[u8] = b"service/next-client";
+const NEXT: Frozen<&[u8]> = b"service/next-client";
 
 /// The keys of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
@@ -169,11 +170,11 @@ pub(super) fn last_change(tree: &Tree) -> Seq {
 }
 
 /// A read-only operation that begins with these bytes asks for clients.
-const QUERY: &[u8; 16] = b"quorate1 clients";
+const QUERY: Frozen<&[u8; 16]> = b"quorate1 clients";
 
 /// Bytes after which an answer lists no more clients. So an answer takes no longer than a plain put
 /// (WK-2).
-const ENOUGH_BYTES: usize = 8 << 10;
+const ENOUGH_BYTES: Frozen<usize> = 8 << 10;
 
 /// Encodes the query for the clients from a number on. Any client may ask.
 pub fn query(from: ClientId) -> Blob {

@@ -4,14 +4,15 @@
 use crate::state::system_key;
 use crate::work::ITEM;
 use crate::{RawSnapshot, Registry};
+use quorate_core::Frozen;
 use quorate_core::crypto::ClusterId;
 use quorate_core::name::Name;
 use quorate_core::wire::{self, List, MAX_BYTES, Wire};
 
 // They are the protocol's entries, so a restore does not carry them into the next cluster.
-const CLUSTER: &[u8] = b"consortium/cluster";
-const PARTIES: &[u8] = b"consortium/parties";
-const RESTORED_BEFORE: &[u8] = b"consortium/restored";
+const CLUSTER: Frozen<&[u8]> = b"consortium/cluster";
+const PARTIES: Frozen<&[u8]> = b"consortium/parties";
+const RESTORED_BEFORE: Frozen<&[u8]> = b"consortium/restored";
 
 impl Registry<'_> {
     /// Nothing reads this entry, but it is part of the state's digest in protocol versions 3 and 4.

@@ -14,16 +14,16 @@ use super::tree::{self, Entries, Entry, KeyRange, Tree, TreeValue, VALUE_HEAD_BY
 use super::work::{self, CAP, FETCH, ITEM, KEY_BYTE, Meter, READ, WRITE, Work};
 use quorate_core::marked::KnownHashes;
 use quorate_core::types::{ClientId, Seq, Span};
-use quorate_core::wire;
+use quorate_core::{Frozen, wire};
 use smallvec::{SmallVec, smallvec};
 use std::borrow::Cow;
 use std::cell::Cell;
 
 /// The price of changing a timer. It is fixed, because timers lie among the system's entries.
-const TIMER: Work = WRITE.times(5);
+const TIMER: Frozen<Work> = WRITE.times(5);
 
 /// Maximum bytes of a service's key. The tree's limit also covers the first byte.
-pub const MAX_KEY_BYTES: usize = tree::MAX_KEY_BYTES - 1;
+pub const MAX_KEY_BYTES: Frozen<usize> = tree::MAX_KEY_BYTES - 1;
 
 /// The key of the tree for a key of the service.
 pub fn data_key(key: &[u8]) -> Vec<u8> {
@@ -574,9 +574,9 @@ mod tests {
     /// ID-8
     #[test]
     fn value_of_the_operation_is_not_hashed_again() {
-        use quorate_core::{marked::Marked, operations::Operations};
+        use quorate_core::{marked::MarkedValue, operations::Operations};
         let value = Blob::from(vec![7; 2000]);
-        let operations = Operations::from(vec![wire::encode(&Marked(value.clone())).into()]);
+        let operations = Operations::from(vec![wire::encode(&MarkedValue(value.clone())).into()]);
         let known = operations.abridged().next().expect("one operation").known_hashes();
         let record = Blob::concat(&[1; tree::VALUE_HEAD_BYTES], &value);
 

@@ -9,22 +9,23 @@ use super::tree::{KeyRange, Tree};
 use super::work::{ALL_RIGHTS_SHARE, CLIENT_SHARE, Meter};
 use super::{Denial, Moment, RawContext, Rights};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{ClientId, Seq, Span, Timestamp};
 use quorate_core::wire::{self, MAX_BYTES};
 use std::collections::BTreeMap;
 
 /// The debt above which operations are refused, and timers are postponed.
-const MAX_DEBT: Span = Span::seconds(1);
+const MAX_DEBT: Frozen<Span> = Span::seconds(1);
 
 /// The further debt up to which leases can be renewed, because a faulty primary can hold up the
 /// agreed time.
-const RENEWAL_GRACE: Span = Span::seconds(120);
+const RENEWAL_GRACE: Frozen<Span> = Span::seconds(120);
 
 /// The bytes of requests that each operation of a maximum rate pays for.
-const BYTES_PER_OPERATION: u64 = 64 << 10;
+const BYTES_PER_OPERATION: Frozen<u64> = 64 << 10;
 
 /// Bytes that a request counts besides its own, for the certificate of its batch.
-const CERTIFICATE_BYTES: usize = 512;
+const CERTIFICATE_BYTES: Frozen<usize> = 512;
 
 /// The debt of a client with a maximum rate.
 ///

@@ -47,17 +47,17 @@ pub use session::{Kept, REPLY_OVERHEAD};
 pub use sessions::SessionSummary;
 pub use state::{
     ExecutionOutcome, ExecutionStep, KeyWrite, Moment, NotAStateError, NumberStatus,
-    OperationOutcome, Refusal, RequestLimits, RequestRef, State, StepCause,
+    OperationOutcome, RequestLimits, RequestRef, SessionRefusal, State, StepCause,
 };
 pub use tree::{Entry, KeyRange, Tree};
 pub use work::Work;
 
 /// The highest revision with which a restored cluster may start. No store can write often enough to
 /// get from here to 2^53, above which jq and JavaScript round the revisions in JSON.
-pub const MAX_RESTORED_REVISION: u64 = 1 << 52;
+pub const MAX_RESTORED_REVISION: Frozen<u64> = 1 << 52;
 
 use quorate_core::types::{ClientId, Seq, Timestamp};
-use quorate_core::wire;
+use quorate_core::{Frozen, wire};
 
 /// The circumstances of an operation. They are the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,11 @@
 use super::versions::AddedParameters;
 use super::{Denial, RawService};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::Span;
 
 /// Room for a value of 1.5 MiB, which is etcd's largest request.
-pub(super) const DEFAULT_RESULT_BYTES: u64 = (1_536 + 64) << 10;
+pub(super) const DEFAULT_RESULT_BYTES: Frozen<u64> = (1_536 + 64) << 10;
 
 /// The limits for clients' requests. They are part of the state, because they affect execution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -76,7 +77,7 @@ impl Default for RequestLimits {
 
 /// Why an operation was not executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, thiserror::Error)]
-pub enum Refusal {
+pub enum SessionRefusal {
     /// The client is not listed, or not with the key that has signed the request.
     #[error(
         "the cluster does not list this signing key for this client: its keys were replaced or \

@@ -8,23 +8,24 @@ use super::clients::Owner;
 use super::namespace::{SYSTEM, key_in};
 use super::tree::{KeyRange, Tree};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::name::Name;
 use quorate_core::types::Digest;
 use quorate_core::wire::{self, Blob, List, MAX_BYTES};
 
 /// Maximum policies of a cluster.
-pub const MAX_POLICIES: usize = 256;
+pub const MAX_POLICIES: Frozen<usize> = 256;
 
 /// Maximum bytes of a policy's prefix.
-pub const MAX_PREFIX_BYTES: usize = 256;
+pub const MAX_PREFIX_BYTES: Frozen<usize> = 256;
 
 /// Maximum parties that a policy names. A cluster has no more.
-pub const MAX_PARTIES: usize = 16;
+pub const MAX_PARTIES: Frozen<usize> = 16;
 
 /// Maximum keys that one proposal deletes or reassigns.
-pub const MAX_AMENDMENTS: usize = 32;
+pub const MAX_AMENDMENTS: Frozen<usize> = 32;
 
-const POLICIES: &[u8] = b"service/policy/";
+const POLICIES: Frozen<&[u8]> = b"service/policy/";
 
 /// Who may change the keys with a prefix, besides having the right to write them.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -74,8 +75,8 @@ impl Policy {
         matches!((self, old), (Policy::Consent { .. }, Policy::Consent { .. }))
     }
 
-    /// Whether administrators may delete or reassign its keys (PO-6). They cannot override a consent
-    /// policy.
+    /// Whether administrators may delete or reassign its keys (PO-6). They cannot override a
+    /// consent policy.
     #[doc(hidden)]
     pub fn allows_amendments(&self) -> bool {
         matches!(self, Policy::Owned | Policy::WriteOnce)

@@ -2,13 +2,14 @@
 
 use super::tree::KeyRange;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::wire::List;
 
 /// Maximum ranges in the rights of a client.
-pub const MAX_RANGES: usize = 64;
+pub const MAX_RANGES: Frozen<usize> = 64;
 
 /// Maximum bytes of all bounds in the rights of a client.
-pub const MAX_BYTES: usize = 16 << 10;
+pub const MAX_BYTES: Frozen<usize> = 16 << 10;
 
 /// Keys that a client may read or write.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

@@ -7,7 +7,7 @@
 //! | key | value |
 //! | --- | --- |
 //! | `01 client(4) 00 process(16)` | the record of the process's current session |
-//! | `01 client(4) 01 process(16) born(8) number(8)` | the [`Kept`] reply |
+//! | `01 client(4) 01 process(16) valid_from(8) number(8)` | the [`Kept`] reply |
 //!
 //! Most replies are acknowledged before the next checkpoint. So new replies stay outside the tree
 //! until the state is sealed. They are then written with the number of that checkpoint, which
@@ -17,19 +17,20 @@
 use super::namespace::{SESSIONS, key_in};
 use super::tree::{Entry, KeyRange, Tree};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{ClientId, Digest, ProcessId, RequestNumber, Seq, SessionId, Timestamp};
 use quorate_core::wire::{self, Blob, MAX_BYTES, Wire};
 use std::collections::BTreeMap;
 
 /// Bytes that each stored reply counts besides its result (CL-8). This limits the number of entries
 /// that one client can add to a checkpoint.
-pub const REPLY_OVERHEAD: u64 = 1 << 10;
+pub const REPLY_OVERHEAD: Frozen<u64> = 1 << 10;
 
 /// Maximum request numbers that are removed one by one, without a range query.
-const MAX_SINGLE_REMOVALS: u64 = 64;
+const MAX_SINGLE_REMOVALS: Frozen<u64> = 64;
 
-const RECORDS: u8 = 0;
-const REPLIES: u8 = 1;
+const RECORDS: Frozen<u8> = 0;
+const REPLIES: Frozen<u8> = 1;
 
 /// The stored reply of an executed operation, kept until its process acknowledges it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -220,9 +221,9 @@ impl Session {
     fn kept_key(&self, number: RequestNumber) -> Vec<u8> {
         let client = self.client.0.to_be_bytes();
         let process = self.id().process.0.to_be_bytes();
-        let born = self.id().born.0.to_be_bytes();
+        let valid_from = self.id().valid_from.0.to_be_bytes();
         let number = number.0.to_be_bytes();
-        key_in(SESSIONS, &[&client, &[REPLIES], &process, &born, &number])
+        key_in(SESSIONS, &[&client, &[REPLIES], &process, &valid_from, &number])
     }
 }
 

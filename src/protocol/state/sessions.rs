@@ -1,8 +1,9 @@
 //! All sessions of one client: which exist, and which are evicted (CL-14, CL-15).
 //!
 //! A session remembers which operations of a process were executed, so that none is executed twice.
-//! When one is evicted, the client's **floor** rises to its `born`, and no session at or below the
-//! floor can be created again. So a replayed request finds either its session or the floor.
+//! When one is evicted, the client's **floor** rises to its `valid_from`, and no session at or
+//! below the floor can be created again. So a replayed request finds either its session or the
+//! floor.
 //!
 //! | key | value |
 //! | --- | --- |
@@ -21,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The part of the sessions that belongs to the client as a whole, as encoded in the tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 struct ClientSessionsRecord {
-    /// The highest `born` of the evicted sessions.
+    /// The highest `valid_from` of the evicted sessions.
     floor: Seq,
 }
 
@@ -42,14 +43,14 @@ pub(super) struct Sessions {
     changed: BTreeSet<ProcessId>,
 }
 
-/// Whether a session is expired, given the `born` of its process's current session (CL-14).
+/// Whether a session is expired, given the `valid_from` of its process's current session (CL-14).
 pub(super) fn is_expired(session: SessionId, current: Option<Seq>, floor: Seq) -> bool {
     // The floor only forbids creating a session. One that exists may well be below it.
-    if current == Some(session.born) {
+    if current == Some(session.valid_from) {
         return false;
     }
-    let was_replaced = current.is_some_and(|current| session.born < current);
-    was_replaced || session.born <= floor
+    let was_replaced = current.is_some_and(|current| session.valid_from < current);
+    was_replaced || session.valid_from <= floor
 }
 
 /// The floor of a client in the tree.
@@ -102,14 +103,14 @@ impl Sessions {
     /// Takes out a session for a request in the batch `seq`, or returns a new one. None if the
     /// request must have no effect (CL-14). [`Sessions::put_back`] must follow.
     pub(super) fn take(&mut self, client: ClientId, id: SessionId, seq: Seq) -> Option<Session> {
-        let current = self.get(id.process).map(|session| session.id().born);
+        let current = self.get(id.process).map(|session| session.id().valid_from);
 
         // The eviction of a session from the future would raise the floor above all honest new
         // ones.
-        if id.born > seq || is_expired(id, current, self.record.floor) {
+        if id.valid_from > seq || is_expired(id, current, self.record.floor) {
             return None;
         }
-        if current != Some(id.born) {
+        if current != Some(id.valid_from) {
             return Some(Session::new(client, id));
         }
         let session = self.by_process.remove(&id.process)?;
@@ -155,15 +156,15 @@ impl Sessions {
         self.by_process.insert(session.id().process, session);
     }
 
-    /// Deletes the session of a process with its replies, and returns its `born`.
+    /// Deletes the session of a process with its replies, and returns its `valid_from`.
     fn remove(&mut self, tree: &mut Tree, process: ProcessId, seq: Seq) -> Option<Seq> {
         let session = self.by_process.remove(&process)?;
         self.by_use.remove(&session.last_use());
         self.changed.remove(&process);
         self.kept_bytes -= session.kept_bytes();
-        let born = session.id().born;
+        let valid_from = session.id().valid_from;
         session.delete(tree, seq);
-        Some(born)
+        Some(valid_from)
     }
 
     /// Evicts the least recently used session if there are too many. Returns whether it did.
@@ -172,10 +173,10 @@ impl Sessions {
             return false;
         }
         let oldest = self.by_use.values().next().copied();
-        let Some(born) = oldest.and_then(|process| self.remove(tree, process, seq)) else {
+        let Some(valid_from) = oldest.and_then(|process| self.remove(tree, process, seq)) else {
             return false;
         };
-        self.record.floor = self.record.floor.max(born);
+        self.record.floor = self.record.floor.max(valid_from);
         true
     }
 

@@ -17,7 +17,7 @@
 //!
 //! The caller has verified the request's signature, size and numbers (CL-4).
 //!
-//! 1. A request has no effect if its client is not listed, or if its session is expired or born in
+//! 1. A request has no effect if its client is not listed, or if its session is expired or only valid in
 //!    the future (CL-14).
 //! 2. The session's acknowledged number rises to that of the request, and replies up to it are
 //!    deleted (CL-5).
@@ -32,7 +32,7 @@ mod metered;
 mod tests;
 mod trace;
 
-pub use super::limits::{Refusal, RequestLimits};
+pub use super::limits::{RequestLimits, SessionRefusal};
 pub use trace::{ExecutionStep, KeyWrite, StepCause};
 
 use super::clients::{self, ClientRecord, client_in, put_client};
@@ -49,6 +49,7 @@ use super::work::{CAP, COMMAND, REPLY_BYTE, Work};
 use super::{
     Base, Protection, QueryOutput, RawContext, RawService, Rights, Space, party_bytes, policy,
 };
+use quorate_core::Frozen;
 use quorate_core::crypto::PublicKey;
 use quorate_core::marked::KnownHashes;
 use quorate_core::operations::Operations;
@@ -62,9 +63,9 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The prefix of system entries that belong to this module.
-const OWN_NAMES: &[u8] = b"service/";
+const OWN_NAMES: Frozen<&[u8]> = b"service/";
 
-const LIMITS: &[u8] = b"service/limits";
+const LIMITS: Frozen<&[u8]> = b"service/limits";
 
 /// The position of a batch in the agreed order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +111,7 @@ pub enum ExecutionOutcome {
     /// The number was acknowledged or has expired, so there is no reply.
     Acknowledged,
     /// The operation was not executed.
-    Refused(Refusal),
+    Refused(SessionRefusal),
 }
 
 impl ExecutionOutcome {
@@ -341,9 +342,9 @@ impl State {
             Some(cached) => cached.sessions.get(id.process).map(Cow::Borrowed),
             None => Session::load(&self.tree, client, id.process).map(Cow::Owned),
         };
-        let born = current.as_ref().map(|session| session.id().born);
-        let is_expired = || sessions::is_expired(id, born, self.floor(client));
-        current.filter(|_| born == Some(id.born)).ok_or_else(is_expired)
+        let valid_from = current.as_ref().map(|session| session.id().valid_from);
+        let is_expired = || sessions::is_expired(id, valid_from, self.floor(client));
+        current.filter(|_| valid_from == Some(id.valid_from)).ok_or_else(is_expired)
     }
 
     /// The system entry with this name.
@@ -469,7 +470,7 @@ impl State {
         std::mem::take(&mut self.expired)
     }
 
-    /// The highest `born` of a client's evicted sessions (CL-15).
+    /// The highest `valid_from` of a client's evicted sessions (CL-15).
     pub fn floor(&self, client: ClientId) -> Seq {
         match self.cached.get(&client) {
             Some(cached) => cached.sessions.floor(),
@@ -642,7 +643,8 @@ impl State {
 
         // After one refusal, the rest of the request is refused too, to keep its order (CL-7).
         *has_room = *has_room && fits();
-        (!*has_room).then_some(ExecutionOutcome::Refused(Refusal::TooMuchKept { bytes, limit }))
+        (!*has_room)
+            .then_some(ExecutionOutcome::Refused(SessionRefusal::TooMuchKept { bytes, limit }))
     }
 }
 

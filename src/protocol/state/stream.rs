@@ -2,6 +2,7 @@
 
 use super::tree::KeyRange;
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::wire::{Blob, List};
 
 /// What a watch subscribes to. It determines the events, so they are the same on every replica.
@@ -16,7 +17,7 @@ pub struct Topic {
 }
 
 /// Maximum ranges in [`Topic::previous`].
-pub const MAX_PREVIOUS_RANGES: usize = 64;
+pub const MAX_PREVIOUS_RANGES: Frozen<usize> = 64;
 
 /// A place in the events of a topic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]

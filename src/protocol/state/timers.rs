@@ -6,11 +6,12 @@
 use super::namespace::{SYSTEM, key_in};
 use super::tree::{KeyRange, Tree};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
 use quorate_core::wire::{self, List, MAX_BYTES};
 
 /// The prefix of the timers' entries.
-pub(crate) const TIMERS: &[u8] = b"service/timer/";
+pub(crate) const TIMERS: Frozen<&[u8]> = b"service/timer/";
 
 /// A running timer.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]

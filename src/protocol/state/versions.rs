@@ -8,15 +8,16 @@
 //! service does not even see it.
 
 use crate::Denial;
+use quorate_core::Frozen;
 
-/// The version that adds the history of keys (HI-1 to HI-5). Each rule of execution that differs from
-/// version 3 names this constant.
-pub const KEY_HISTORY: u16 = 4;
+/// The version that adds the history of keys (HI-1 to HI-5). Each rule of execution that differs
+/// from version 3 names this constant.
+pub const KEY_HISTORY: Frozen<u16> = 4;
 
-const MARK: &[u8; 16] = b"quorate1 version";
+const MARK: Frozen<&[u8; 16]> = b"quorate1 version";
 
 /// The number of parameters that later versions can add.
-pub const ADDED_PARAMETERS: usize = 16;
+pub const ADDED_PARAMETERS: Frozen<usize> = 16;
 
 /// The values of those parameters. Each is 0 until it is set, which means "as before its version".
 ///

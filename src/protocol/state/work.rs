@@ -7,6 +7,7 @@
 
 use super::limits::{DEFAULT_RESULT_BYTES, RequestLimits};
 use super::tree::Walk;
+use quorate_core::Frozen;
 use quorate_core::types::Span;
 use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
@@ -17,53 +18,53 @@ pub struct Work(pub u64);
 
 /// The work at which a query is stopped, and an operation or timer expiry of a client without all
 /// rights.
-pub const CAP: Work = Work(100_000_000);
+pub const CAP: Frozen<Work> = Work(100_000_000);
 
 /// The work after which a batch skips its remaining requests. Its timer reports get as much again.
-pub const BATCH_CAP: Work = CAP.times(2);
+pub const BATCH_CAP: Frozen<Work> = CAP.times(2);
 
 /// What a batch counts for each byte of a reply. So its replies take about 25 MB at most.
-pub(super) const REPLY_BYTE: Work = Work(8);
+pub(super) const REPLY_BYTE: Frozen<Work> = Work(8);
 
 /// What a batch counts for a command (GV-1), which runs without a meter.
-pub(super) const COMMAND: Work = Work(1_000_000);
+pub(super) const COMMAND: Frozen<Work> = Work(1_000_000);
 
 /// The work of an operation that causes no debt (WK-2). It covers a plain put.
-pub const FREE_WORK: Work = Work(30_000);
+pub const FREE_WORK: Frozen<Work> = Work(30_000);
 
 /// How often a plain put counts a byte of its value: as operation, as new value, as replaced value,
 /// and in the history. So many bytes cause no debt.
-const FREE_BYTES_EACH: u64 = 4;
+const FREE_BYTES_EACH: Frozen<u64> = 4;
 
 /// A client may use one eighth of a replica's time.
-pub const CLIENT_SHARE: u64 = 8;
+pub const CLIENT_SHARE: Frozen<u64> = 8;
 
 /// A client with all rights may use half of the time for its ordered operations.
-pub(super) const ALL_RIGHTS_SHARE: u64 = 2;
+pub(super) const ALL_RIGHTS_SHARE: Frozen<u64> = 2;
 
 /// Any operation, query or timer expiry.
-pub const OPERATION: Work = Work(2_000);
+pub const OPERATION: Frozen<Work> = Work(2_000);
 
 /// Decoding and checking one part of an operation, or keeping one item in memory.
-pub const ITEM: Work = Work(500);
+pub const ITEM: Frozen<Work> = Work(500);
 
 /// Looking up a key, or the start of a range.
-pub const READ: Work = Work(250);
+pub const READ: Frozen<Work> = Work(250);
 
 /// Reading from a value, besides its bytes. Values are scattered in memory.
-pub(super) const FETCH: Work = Work(150);
+pub(super) const FETCH: Frozen<Work> = Work(150);
 
 /// Writing or removing a key.
-pub const WRITE: Work = Work(1_000);
+pub const WRITE: Frozen<Work> = Work(1_000);
 
 /// Passing a branch of the tree.
-pub const BRANCH: Work = Work(50);
+pub const BRANCH: Frozen<Work> = Work(50);
 
 /// Changing a branch for the first time in a batch. The next checkpoint copies and hashes it.
-pub const STALE_BRANCH: Work = Work(1_000);
+pub const STALE_BRANCH: Frozen<Work> = Work(1_000);
 
 /// A byte of a key that is looked up or written. The tree compares keys nibble by nibble.
-pub const KEY_BYTE: Work = Work(2);
+pub const KEY_BYTE: Frozen<Work> = Work(2);
 
 /// Passing one key of a range.
 pub fn step(key: &[u8]) -> Work {

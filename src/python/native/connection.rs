@@ -6,7 +6,7 @@ use crate::hold::Hold;
 use crate::operation::{Operation, invalid, keys};
 use crate::outcome::{Outcome, writers_in};
 use crate::reactor::{Bound, Reactor};
-use crate::stream::{Source, Stream};
+use crate::stream::{Stream, StreamKind};
 use pyo3::prelude::*;
 use quorate_client::internal::{RawReceipted, await_late_answers};
 use quorate_client::{ClientBuilder, KeyValueClient};
@@ -127,7 +127,7 @@ impl Connection {
     fn items(&self, prefix: Vec<u8>) -> PyResult<Call> {
         self.call(|shared| async move {
             let items = shared.client.items(keys(&prefix, true)).await.map_err(Failure::of_read)?;
-            Ok(Stream::new(shared, Source::Items(items)))
+            Ok(Stream::new(shared, StreamKind::Items(items)))
         })
     }
 
@@ -138,21 +138,21 @@ impl Connection {
                 Some(after) => shared.client.watch_after(keys, after),
                 None => shared.client.watch(keys).await.map_err(Failure::of_read)?,
             };
-            Ok(Stream::new(shared, Source::Changes(watch)))
+            Ok(Stream::new(shared, StreamKind::Changes(watch)))
         })
     }
 
     fn change_requests(&self) -> PyResult<Call> {
         self.call(|shared| async move {
             let all = shared.client.change_requests().await.map_err(Failure::of_read)?;
-            Ok(Stream::new(shared, Source::Requests(all)))
+            Ok(Stream::new(shared, StreamKind::Requests(all)))
         })
     }
 
     fn watch_change_requests(&self) -> PyResult<Call> {
         self.call(|shared| async move {
             let watch = shared.client.watch_change_requests().await.map_err(Failure::of_read)?;
-            Ok(Stream::new(shared, Source::WaitingRequests(watch)))
+            Ok(Stream::new(shared, StreamKind::WaitingRequests(watch)))
         })
     }
 

@@ -13,7 +13,7 @@ use quorate_client::{ChangeRequests, Error, Items, RequestWatch, Watch};
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 
-pub(crate) enum Source {
+pub(crate) enum StreamKind {
     Items(Items),
     Changes(Watch),
     Requests(ChangeRequests),
@@ -23,23 +23,25 @@ pub(crate) enum Source {
     Closed,
 }
 
-impl Source {
+impl StreamKind {
     /// Cancel-safe.
     async fn next(&mut self) -> Result<Option<Outcome>, Error> {
         Ok(match self {
-            Source::Items(items) => items.next().await?.map(|item| Outcome::of_item(Some(item))),
-            Source::Changes(watch) => Some(Outcome::of_event(watch.next().await?)),
-            Source::Requests(requests) => requests.next().await?.map(Outcome::of_request),
-            Source::WaitingRequests(watch) => Some(Outcome::of_request(watch.next().await?)),
-            Source::Failed(error) => return Err(error.clone()),
-            Source::Closed => None,
+            StreamKind::Items(items) => {
+                items.next().await?.map(|item| Outcome::of_item(Some(item)))
+            }
+            StreamKind::Changes(watch) => Some(Outcome::of_event(watch.next().await?)),
+            StreamKind::Requests(requests) => requests.next().await?.map(Outcome::of_request),
+            StreamKind::WaitingRequests(watch) => Some(Outcome::of_request(watch.next().await?)),
+            StreamKind::Failed(error) => return Err(error.clone()),
+            StreamKind::Closed => None,
         })
     }
 
     fn revision(&self) -> u64 {
         match self {
-            Source::Items(items) => items.revision(),
-            Source::Changes(watch) => watch.revision(),
+            StreamKind::Items(items) => items.revision(),
+            StreamKind::Changes(watch) => watch.revision(),
             _ => 0,
         }
     }
@@ -55,7 +57,7 @@ struct Latest {
 }
 
 struct State {
-    source: Mutex<Source>,
+    source: Mutex<StreamKind>,
     latest: quorate_core::sync::Mutex<Latest>,
     is_closed: watch::Sender<bool>,
 }
@@ -66,7 +68,7 @@ impl State {
         let needs_entry = self.latest.lock().number == returned;
         if needs_entry {
             let next = source.next().await;
-            let next = next.inspect_err(|error| *source = Source::Failed(error.clone()));
+            let next = next.inspect_err(|error| *source = StreamKind::Failed(error.clone()));
             let entry = next.map_err(Failure::of_read)?;
             let mut latest = self.latest.lock();
             let revision_before = latest.revision_after;
@@ -81,7 +83,7 @@ impl State {
 pub(crate) struct Stream(Bound<Arc<State>>);
 
 impl Stream {
-    pub(crate) fn new(shared: Arc<Shared>, source: Source) -> Stream {
+    pub(crate) fn new(shared: Arc<Shared>, source: StreamKind) -> Stream {
         let reactor = shared.reactor.clone();
         let latest = Latest { revision_after: source.revision(), ..Latest::default() };
         Stream(reactor.bind(Arc::new(State {
@@ -121,7 +123,7 @@ impl Stream {
         let _ = self.0.with(|state, _| {
             let state = Arc::clone(state);
             state.is_closed.send_replace(true);
-            tokio::spawn(async move { *state.source.lock().await = Source::Closed });
+            tokio::spawn(async move { *state.source.lock().await = StreamKind::Closed });
         });
     }
 }

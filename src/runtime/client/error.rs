@@ -86,7 +86,7 @@ pub enum Error {
         /// The reason for the latest refusal of the request by at least `f + 1` replicas, or `None`
         /// if the request simply timed out.
         #[doc(hidden)]
-        declined: Option<state::Refusal>,
+        declined: Option<state::SessionRefusal>,
         /// The replicas without a connection.
         missing: DisconnectedReplicas,
     },
@@ -200,10 +200,10 @@ impl Error {
     /// session expired. You can retry the request if executing it twice would be harmless.
     pub fn is_outage(&self) -> bool {
         match self {
-            Error::Unknown { declined, .. } => *declined != Some(state::Refusal::Unlisted),
+            Error::Unknown { declined, .. } => *declined != Some(state::SessionRefusal::Unlisted),
             Error::NotSent { .. } | Error::NoQuorum { .. } => true,
             Error::ReadFailure(failure) => {
-                *failure == ReadFailure::Declined(state::Refusal::Expired)
+                *failure == ReadFailure::Declined(state::SessionRefusal::Expired)
             }
             _ => false,
         }
@@ -213,8 +213,8 @@ impl Error {
     /// unknown outcome becomes a plain failure.
     pub(super) fn of_read(self) -> Error {
         match self {
-            Error::Unknown { declined: Some(state::Refusal::Expired), .. } => {
-                Error::ReadFailure(ReadFailure::Declined(state::Refusal::Expired))
+            Error::Unknown { declined: Some(state::SessionRefusal::Expired), .. } => {
+                Error::ReadFailure(ReadFailure::Declined(state::SessionRefusal::Expired))
             }
             Error::Unknown { missing, .. } | Error::NotSent { missing } => {
                 Error::NoQuorum { missing }
@@ -224,7 +224,7 @@ impl Error {
     }
 }
 
-fn why_unknown(declined: Option<state::Refusal>, missing: &DisconnectedReplicas) -> String {
+fn why_unknown(declined: Option<state::SessionRefusal>, missing: &DisconnectedReplicas) -> String {
     match declined {
         None => format!("too few replicas answered in time ({missing})"),
         Some(refusal) => format!("the replicas refused the latest attempt ({refusal})"),

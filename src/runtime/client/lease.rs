@@ -8,7 +8,7 @@ use quorate_kv::{
     Content, Item, KvOperation, KvOutcome, KvRefusal, LeaseId, LeaseOperation, Put, Range,
 };
 use quorate_session::lease::{
-    LeaseTime, Place, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
+    LeaseTime, QueuePosition, Renewal, enter_queue, key_in_queue, newest_in_queue, queue,
 };
 use quorate_state::KeyRange;
 use rustix::time::clock_gettime;
@@ -302,7 +302,11 @@ impl KeyValueClient {
     /// Finds an entry's place in the queue for the lock `name`. The key that was created first
     /// holds the lock.
     #[doc(hidden)]
-    pub async fn place_in_queue(&self, name: &[u8], entry: &QueueEntry) -> Result<Place, Error> {
+    pub async fn place_in_queue(
+        &self,
+        name: &[u8],
+        entry: &QueueEntry,
+    ) -> Result<QueuePosition, Error> {
         loop {
             match self.read_place(name, entry).await {
                 Err(Error::Refused(KvRefusal::Compacted)) => {}
@@ -312,7 +316,7 @@ impl KeyValueClient {
         }
     }
 
-    async fn read_place(&self, name: &[u8], entry: &QueueEntry) -> Result<Place, Error> {
+    async fn read_place(&self, name: &[u8], entry: &QueueEntry) -> Result<QueuePosition, Error> {
         // We read at a fixed revision, because the place names that revision, and a gateway's
         // callers use it as a fencing token. Such a read also never needs consensus (RD-9), however
         // often the queue changes.
@@ -324,12 +328,15 @@ impl KeyValueClient {
         let mut head = read(Range { limit: SHORT_QUEUE, sort: None, ..queue(name) }).await?.found;
         if head.next.is_none() {
             head.items.sort_by_key(|item| item.created);
-            return Ok(Place::of(&entry.key, &head.items, revision));
+            return Ok(QueuePosition::of(&entry.key, &head.items, revision));
         }
         let newest = read(newest_in_queue(name, entry.revision)).await?.found;
-        match Place::among_newest(&entry.key, newest.items, newest.next.is_some(), revision) {
+        match QueuePosition::among_newest(&entry.key, newest.items, newest.next.is_some(), revision)
+        {
             Some(place) => Ok(place),
-            None => Ok(Place::of(&entry.key, &read(queue(name)).await?.found.items, revision)),
+            None => {
+                Ok(QueuePosition::of(&entry.key, &read(queue(name)).await?.found.items, revision))
+            }
         }
     }
 
@@ -360,9 +367,11 @@ impl KeyValueClient {
         };
         loop {
             match self.place_in_queue(name, &entry).await? {
-                Place::First { created, .. } => return Ok((entry.key, created)),
-                Place::Behind { key, revision, .. } => self.await_change(&key, revision).await?,
-                Place::Nowhere => return Err(Error::Refused(KvRefusal::NoLease { lease })),
+                QueuePosition::First { created, .. } => return Ok((entry.key, created)),
+                QueuePosition::Behind { key, revision, .. } => {
+                    self.await_change(&key, revision).await?
+                }
+                QueuePosition::Nowhere => return Err(Error::Refused(KvRefusal::NoLease { lease })),
             }
         }
     }

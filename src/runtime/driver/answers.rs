@@ -11,7 +11,7 @@
 
 use crate::budget::cost_of_message;
 use crate::event::principal_of;
-use crate::{Server, Source};
+use crate::{MessageSource, Server};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Instant, Span};
 use quorate_replica::{DeferredAnswer, Outgoing, Remote};
@@ -60,10 +60,10 @@ impl Recipient {
         matches!(self.remote, Remote::Client(_))
     }
 
-    fn budget(self) -> Source {
+    fn budget(self) -> MessageSource {
         match self.remote {
-            Remote::Replica(replica) => Source::Peer(replica),
-            Remote::Client(process) => Source::paying_for(process.client, self.is_for_pages),
+            Remote::Replica(replica) => MessageSource::Peer(replica),
+            Remote::Client(process) => MessageSource::paying_for(process.client, self.is_for_pages),
         }
     }
 }

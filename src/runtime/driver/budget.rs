@@ -26,7 +26,7 @@
 //! [`PENALTY`], in which no message of its next connection is handled.
 
 use crate::Platform;
-use crate::inbox::Source;
+use crate::inbox::MessageSource;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Committee, Instant, Principal, RateLimit, Span};
 use quorate_message::Parameters;
@@ -39,7 +39,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 /// A replica may use one fourth of a core. The requests that it relays have the share of a client.
 const REPLICA_SHARE: u64 = 4;
 
-/// The short work that one sender beyond its budget may cause, each time the event loop becomes idle.
+/// The short work that one sender beyond its budget may cause, each time the event loop becomes
+/// idle.
 const IDLE_GRANT: Span = Span::microseconds(500);
 
 /// CPU time charged for a bad signature, after the sender's reserve is used up.
@@ -125,7 +126,7 @@ struct Budget {
 pub(crate) struct Budgets {
     platform: Arc<dyn Platform>,
     reserves: Mutex<Reserves>,
-    by_source: Mutex<BTreeMap<Source, Budget>>,
+    by_source: Mutex<BTreeMap<MessageSource, Budget>>,
     /// Wakes one sender that waits, when the event loop becomes idle.
     idle: Notify,
     /// Allows one piece of work at a time on the spare thread.
@@ -157,8 +158,8 @@ impl Budgets {
     }
 
     /// Charges a sender for short work. Beyond its budget, that uses up its grant of idle time.
-    pub(crate) fn charge(&self, source: Source, cost: Span) {
-        if self.excess(source).is_zero() || matches!(source, Source::Relayed(_)) {
+    pub(crate) fn charge(&self, source: MessageSource, cost: Span) {
+        if self.excess(source).is_zero() || matches!(source, MessageSource::Relayed(_)) {
             self.charge_budget(source, cost);
         } else {
             self.with(source, |budget| budget.granted = budget.granted.minus(cost));
@@ -166,14 +167,14 @@ impl Budgets {
     }
 
     /// Charges a sender for work that it began within its budget.
-    pub(crate) fn charge_budget(&self, source: Source, cost: Span) {
+    pub(crate) fn charge_budget(&self, source: MessageSource, cost: Span) {
         let now = self.platform.now().instant;
         let cost = cost.times(regain_factor(source));
         self.with(source, |budget| budget.used.charge(now, cost));
     }
 
     /// Runs some work on this thread, and charges a sender for the CPU time.
-    pub(crate) fn measure<T>(&self, source: Source, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn measure<T>(&self, source: MessageSource, work: impl FnOnce() -> T) -> T {
         let before = self.platform.cpu_time();
         let done = work();
         self.charge_budget(source, self.platform.cpu_time().minus(before));
@@ -181,7 +182,7 @@ impl Budgets {
     }
 
     /// Time until a sender is within its budget again.
-    pub(crate) fn excess(&self, source: Source) -> Duration {
+    pub(crate) fn excess(&self, source: MessageSource) -> Duration {
         let now = self.platform.now().instant;
         let reserve = self.reserve_of(source);
         let excess = self.with(source, |budget| budget.used.excess(now, reserve));
@@ -189,13 +190,13 @@ impl Budgets {
     }
 
     /// What is left of a sender's penalty for a bad signature.
-    pub(crate) fn penalty(&self, source: Source) -> Span {
+    pub(crate) fn penalty(&self, source: MessageSource) -> Span {
         let now = self.platform.now().instant;
         self.with(source, |budget| budget.silenced_until.since(now))
     }
 
     /// Waits until a sender may cause short work: within its budget, or in idle time.
-    pub(crate) async fn wait_for_turn(&self, source: Source) {
+    pub(crate) async fn wait_for_turn(&self, source: MessageSource) {
         loop {
             let excess = self.excess(source);
             if excess.is_zero() {
@@ -222,7 +223,10 @@ impl Budgets {
 
     /// Waits until a sender may cause long work. Returns a permit for the spare thread if it got
     /// that first, and none if it is within its budget.
-    pub(crate) async fn wait_for_thread(&self, source: Source) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn wait_for_thread(
+        &self,
+        source: MessageSource,
+    ) -> Option<OwnedSemaphorePermit> {
         let excess = self.excess(source);
         if excess.is_zero() {
             return None;
@@ -247,7 +251,7 @@ impl Budgets {
     /// Ends the connections of a sender after a bad signature, and charges the penalty.
     pub(crate) fn punish_bad_signature(&self, principal: Principal) {
         let now = self.platform.now().instant;
-        let source = Source::from(principal);
+        let source = MessageSource::from(principal);
         let reserve = self.reserve_of(source);
         self.with(source, |budget| {
             let left = reserve.minus(budget.used.excess(now, Span::ZERO));
@@ -264,21 +268,23 @@ impl Budgets {
 
     /// Waits until no other long work of this sender runs. The returned permit ends with the new
     /// work.
-    pub(crate) async fn long_work_permit(&self, source: Source) -> OwnedSemaphorePermit {
+    pub(crate) async fn long_work_permit(&self, source: MessageSource) -> OwnedSemaphorePermit {
         let long_work = self.with(source, |budget| Arc::clone(&budget.long_work));
         long_work.acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Time in which a sender regains its full reserve.
-    fn reserve_of(&self, source: Source) -> Span {
+    fn reserve_of(&self, source: MessageSource) -> Span {
         let reserve = match source {
-            Source::Peer(_) => self.reserves().replica,
-            Source::Relayed(_) | Source::Client(_) | Source::Streams(_) => self.reserves().client,
+            MessageSource::Peer(_) => self.reserves().replica,
+            MessageSource::Relayed(_) | MessageSource::Client(_) | MessageSource::Streams(_) => {
+                self.reserves().client
+            }
         };
         reserve.times(regain_factor(source))
     }
 
-    fn with<T>(&self, source: Source, operation: impl FnOnce(&mut Budget) -> T) -> T {
+    fn with<T>(&self, source: MessageSource, operation: impl FnOnce(&mut Budget) -> T) -> T {
         let budget = || Budget {
             used: RateLimit::default(),
             granted: Span::ZERO,
@@ -291,10 +297,12 @@ impl Budgets {
 }
 
 /// Microseconds in which a sender regains one microsecond of CPU time.
-fn regain_factor(source: Source) -> u64 {
+fn regain_factor(source: MessageSource) -> u64 {
     match source {
-        Source::Peer(_) => REPLICA_SHARE,
-        Source::Relayed(_) | Source::Client(_) | Source::Streams(_) => CLIENT_SHARE,
+        MessageSource::Peer(_) => REPLICA_SHARE,
+        MessageSource::Relayed(_) | MessageSource::Client(_) | MessageSource::Streams(_) => {
+            CLIENT_SHARE
+        }
     }
 }
 
@@ -306,8 +314,8 @@ mod tests {
     use std::pin::pin;
     use std::task::{Context, Waker};
 
-    const PEER: Source = Source::Peer(ReplicaId(1));
-    const CLIENT: Source = Source::Client(ClientId(0));
+    const PEER: MessageSource = MessageSource::Peer(ReplicaId(1));
+    const CLIENT: MessageSource = MessageSource::Client(ClientId(0));
 
     fn signed(bytes: usize, signatures: usize) -> Span {
         cost_of_message(bytes).plus(cost_of_signatures(signatures))
@@ -377,7 +385,9 @@ mod tests {
         let budgets = budgets();
         budgets.charge(PEER, Span::seconds(100));
         assert!(budgets.excess(PEER) > Duration::from_secs(300));
-        for other in [CLIENT, Source::Relayed(ReplicaId(1)), Source::Peer(ReplicaId(2))] {
+        for other in
+            [CLIENT, MessageSource::Relayed(ReplicaId(1)), MessageSource::Peer(ReplicaId(2))]
+        {
             assert!(budgets.excess(other).is_zero(), "{other:?}");
         }
     }

@@ -6,7 +6,7 @@
 
 use crate::budget::cost_of_bytes;
 use crate::event::Event;
-use crate::{Disk, Outlet, Server, Source, Stage, Step};
+use crate::{Disk, MessageSource, Outlet, Server, Stage, Step};
 use quorate_core::types::{Epoch, Instant, Span};
 use quorate_message::{ActiveEpoch, ToClient};
 use quorate_replica::{
@@ -177,7 +177,7 @@ impl EventLoop {
                 Some(events) => self.queue_inputs(events, host)?,
                 None => {
                     self.has_stopped = true;
-                    let effects = self.handle(Input::Stops, replica, host);
+                    let effects = self.handle(Input::Shutdown, replica, host);
                     return self.begin_step(effects, replica, host);
                 }
             }
@@ -310,7 +310,7 @@ impl Outlet for ServerOutlet<'_> {
                 let cost = cost_of_bytes(message.result_bytes());
                 if cost > Span::ZERO {
                     let is_page = matches!(message, ToClient::Page(_));
-                    budgets.charge(Source::paying_for(to.client, is_page), cost);
+                    budgets.charge(MessageSource::paying_for(to.client, is_page), cost);
                 }
             }
             Outgoing::Reserved(view, up_to) => {
@@ -332,7 +332,7 @@ impl Outlet for ServerOutlet<'_> {
         }
         for notice in notices {
             if let Notice::Worked(client, time) = notice {
-                self.server.budgets.charge(Source::Client(*client), *time);
+                self.server.budgets.charge(MessageSource::Client(*client), *time);
             }
         }
         self.host.on_release(self.replica, records, notices);

@@ -3,14 +3,14 @@
 //! When a source's queue is full, only that source waits, because its socket is not read. The
 //! work in one step is limited, in total and for each source.
 //!
-//! A message first reserves its [`Place`], and fills it when the signature pool has checked it. So
-//! the same bounds cover the pool, and its threads never wait for room.
+//! A message first reserves its [`InboxSlot`], and fills it when the signature pool has checked it.
+//! So the same bounds cover the pool, and its threads never wait for room.
 
 use crate::QueueLimits;
 use crate::turns::Turns;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
-use quorate_link::Room;
+use quorate_link::Capacity;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -23,7 +23,7 @@ const MAX_WORK: Span = Span::milliseconds(16);
 
 /// The source of a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Source {
+pub enum MessageSource {
     /// A peer's own messages.
     Peer(ReplicaId),
     /// Requests that a peer relays. They have a queue of their own, apart from the peer's votes.
@@ -35,30 +35,30 @@ pub enum Source {
     Streams(ClientId),
 }
 
-impl Source {
+impl MessageSource {
     /// The budget that pays for a response to a client.
-    pub(crate) fn paying_for(client: ClientId, is_page: bool) -> Source {
-        if is_page { Source::Streams(client) } else { Source::Client(client) }
+    pub(crate) fn paying_for(client: ClientId, is_page: bool) -> MessageSource {
+        if is_page { MessageSource::Streams(client) } else { MessageSource::Client(client) }
     }
 
     pub(crate) fn is_client(self) -> bool {
-        matches!(self, Source::Client(_))
+        matches!(self, MessageSource::Client(_))
     }
 
     /// The principal whose connection the messages came from.
     pub(crate) fn principal(self) -> Principal {
         match self {
-            Source::Peer(id) | Source::Relayed(id) => Principal::Replica(id),
-            Source::Client(id) | Source::Streams(id) => Principal::Client(id),
+            MessageSource::Peer(id) | MessageSource::Relayed(id) => Principal::Replica(id),
+            MessageSource::Client(id) | MessageSource::Streams(id) => Principal::Client(id),
         }
     }
 }
 
-impl From<Principal> for Source {
-    fn from(principal: Principal) -> Source {
+impl From<Principal> for MessageSource {
+    fn from(principal: Principal) -> MessageSource {
         match principal {
-            Principal::Replica(id) => Source::Peer(id),
-            Principal::Client(id) => Source::Client(id),
+            Principal::Replica(id) => MessageSource::Peer(id),
+            Principal::Client(id) => MessageSource::Client(id),
         }
     }
 }
@@ -74,8 +74,8 @@ pub(crate) struct Weight {
 
 /// The room for one message. It must go back to [`Inbox::fill`].
 #[must_use]
-pub(crate) struct Place {
-    pub(crate) source: Source,
+pub(crate) struct InboxSlot {
+    pub(crate) source: MessageSource,
     pub(crate) weight: Weight,
 }
 
@@ -107,15 +107,15 @@ impl<T> Queue<T> {
         Queue { waiting: VecDeque::new(), places: 0, bytes: 0, room: Arc::default() }
     }
 
-    fn has_room(&self, room: Room, bytes: usize) -> bool {
+    fn has_room(&self, room: Capacity, bytes: usize) -> bool {
         self.places == 0 || (self.places < room.frames && self.bytes + bytes <= room.bytes)
     }
 }
 
 struct Queues<T> {
-    room: Room,
+    room: Capacity,
     max_clients_bytes: usize,
-    by_source: BTreeMap<Source, Queue<T>>,
+    by_source: BTreeMap<MessageSource, Queue<T>>,
     /// The sources with waiting messages.
     turns: Turns,
     urgent: VecDeque<T>,
@@ -148,21 +148,35 @@ impl<T> Inbox<T> {
     }
 
     /// Adds a message, and waits while the source's queue is full.
-    pub(crate) async fn put(&self, source: Source, item: T, weight: Weight) -> Result<(), Closed> {
+    pub(crate) async fn put(
+        &self,
+        source: MessageSource,
+        item: T,
+        weight: Weight,
+    ) -> Result<(), Closed> {
         let place = self.reserve(source, weight).await?;
         self.fill([(place, Some(item))]);
         Ok(())
     }
 
     /// Adds a message if its source's queue has room; returns whether it had.
-    pub(crate) fn try_put(&self, source: Source, item: T, weight: Weight) -> Result<bool, Closed> {
+    pub(crate) fn try_put(
+        &self,
+        source: MessageSource,
+        item: T,
+        weight: Weight,
+    ) -> Result<bool, Closed> {
         let Some(place) = self.try_reserve(source, weight)? else { return Ok(false) };
         self.fill([(place, Some(item))]);
         Ok(true)
     }
 
     /// Reserves room for a message, and waits while the source's queue is full.
-    pub(crate) async fn reserve(&self, source: Source, weight: Weight) -> Result<Place, Closed> {
+    pub(crate) async fn reserve(
+        &self,
+        source: MessageSource,
+        weight: Weight,
+    ) -> Result<InboxSlot, Closed> {
         loop {
             let room = match self.queues.lock().offer(source, weight) {
                 Offered::Taken(place) => return Ok(place),
@@ -177,9 +191,9 @@ impl<T> Inbox<T> {
     /// Reserves room for a message, unless the source's queue is full.
     pub(crate) fn try_reserve(
         &self,
-        source: Source,
+        source: MessageSource,
         weight: Weight,
-    ) -> Result<Option<Place>, Closed> {
+    ) -> Result<Option<InboxSlot>, Closed> {
         match self.queues.lock().offer(source, weight) {
             Offered::Taken(place) => Ok(Some(place)),
             Offered::Full(_) => Ok(None),
@@ -188,7 +202,7 @@ impl<T> Inbox<T> {
     }
 
     /// Appends messages to their queues. A place without a message becomes free.
-    pub(crate) fn fill(&self, places: impl IntoIterator<Item = (Place, Option<T>)>) {
+    pub(crate) fn fill(&self, places: impl IntoIterator<Item = (InboxSlot, Option<T>)>) {
         let mut queues = self.queues.lock();
         let was_empty = queues.is_empty();
         for (place, item) in places {
@@ -218,7 +232,7 @@ impl<T> Inbox<T> {
     }
 
     /// Drops all waiting messages of a source.
-    pub(crate) fn discard(&self, source: Source) {
+    pub(crate) fn discard(&self, source: MessageSource) {
         self.queues.lock().discard(source);
     }
 
@@ -241,7 +255,7 @@ impl<T> Inbox<T> {
         self.filled.notify_one();
     }
 
-    pub(crate) fn sizes(&self) -> Vec<(Source, Vec<usize>)> {
+    pub(crate) fn sizes(&self) -> Vec<(MessageSource, Vec<usize>)> {
         let sizes =
             |queue: &Queue<T>| queue.waiting.iter().map(|(_, waiting)| waiting.bytes).collect();
         self.queues.lock().by_source.iter().map(|(source, queue)| (*source, sizes(queue))).collect()
@@ -281,7 +295,7 @@ impl<T> Inbox<T> {
 }
 
 enum Offered {
-    Taken(Place),
+    Taken(InboxSlot),
     Full(Arc<Notify>),
     Closed,
 }
@@ -291,7 +305,7 @@ impl<T> Queues<T> {
         self.urgent.is_empty() && self.turns.is_empty()
     }
 
-    fn offer(&mut self, source: Source, weight: Weight) -> Offered {
+    fn offer(&mut self, source: MessageSource, weight: Weight) -> Offered {
         let bytes = weight.bytes;
         if self.is_closed {
             return Offered::Closed;
@@ -313,10 +327,10 @@ impl<T> Queues<T> {
         } else {
             self.depth.peers += 1;
         }
-        Offered::Taken(Place { source, weight })
+        Offered::Taken(InboxSlot { source, weight })
     }
 
-    fn append(&mut self, Place { source, weight }: Place, item: T) {
+    fn append(&mut self, InboxSlot { source, weight }: InboxSlot, item: T) {
         let queue = self.by_source.get_mut(&source).expect("a place keeps its queue");
         if queue.waiting.is_empty() {
             self.turns.push(source);
@@ -342,7 +356,7 @@ impl<T> Queues<T> {
 
     /// Takes the oldest message of a source. If more wait, the source gets another turn: in the
     /// next step if it has used up its share of this one, else in this step.
-    fn take_turn(&mut self, source: Source, step: &mut Taken) -> T {
+    fn take_turn(&mut self, source: MessageSource, step: &mut Taken) -> T {
         let (item, weight) = self.take_oldest(source).expect("a source with a turn has a message");
         let is_exhausted = step.add(source, weight.work);
         if self.by_source.get(&source).is_some_and(|queue| !queue.waiting.is_empty()) {
@@ -355,14 +369,14 @@ impl<T> Queues<T> {
         item
     }
 
-    fn take_oldest(&mut self, source: Source) -> Option<(T, Weight)> {
+    fn take_oldest(&mut self, source: MessageSource) -> Option<(T, Weight)> {
         let (item, weight) = self.by_source.get_mut(&source)?.waiting.pop_front()?;
-        self.free(Place { source, weight });
+        self.free(InboxSlot { source, weight });
         Some((item, weight))
     }
 
     /// Frees the room of a message, and removes its queue if that is unused then.
-    fn free(&mut self, Place { source, weight }: Place) {
+    fn free(&mut self, InboxSlot { source, weight }: InboxSlot) {
         let queue = self.by_source.get_mut(&source).expect("a place keeps its queue");
         queue.places -= 1;
         queue.bytes -= weight.bytes;
@@ -380,7 +394,7 @@ impl<T> Queues<T> {
         }
     }
 
-    fn discard(&mut self, source: Source) {
+    fn discard(&mut self, source: MessageSource) {
         while self.take_oldest(source).is_some() {}
         self.turns.remove(source);
     }
@@ -390,14 +404,14 @@ impl<T> Queues<T> {
 #[derive(Default)]
 struct Taken {
     work: Span,
-    work_by_source: BTreeMap<Source, Span>,
+    work_by_source: BTreeMap<MessageSource, Span>,
     /// Sources with waiting messages that have used up their share of the step.
-    exhausted: Vec<Source>,
+    exhausted: Vec<MessageSource>,
 }
 
 impl Taken {
     /// Adds work of a source; returns whether the source has used up its share.
-    fn add(&mut self, source: Source, work: Span) -> bool {
+    fn add(&mut self, source: MessageSource, work: Span) -> bool {
         self.work = self.work.plus(work);
         let of_source = self.work_by_source.entry(source).or_default();
         *of_source = of_source.plus(work);
@@ -416,7 +430,7 @@ mod invariants {
         pub(crate) fn check_invariants(
             &self,
             inspection: &mut Inspection,
-            sizes: &[(Source, Vec<usize>)],
+            sizes: &[(MessageSource, Vec<usize>)],
         ) {
             fields!(inspection, self => Inbox {
                 counted: queues;
@@ -427,7 +441,11 @@ mod invariants {
     }
 
     impl<T> Queues<T> {
-        fn check_invariants(&self, inspection: &mut Inspection, sizes: &[(Source, Vec<usize>)]) {
+        fn check_invariants(
+            &self,
+            inspection: &mut Inspection,
+            sizes: &[(MessageSource, Vec<usize>)],
+        ) {
             fields!(inspection, self => Queues {
                 counted: by_source, turns, urgent;
                 single: clients_room;
@@ -475,8 +493,8 @@ mod tests {
     const MAX_MESSAGES: usize = QueueLimits::DEFAULT.inbox.frames;
     const MAX_BYTES: usize = QueueLimits::DEFAULT.inbox.bytes;
     const MAX_CLIENTS_BYTES: usize = QueueLimits::DEFAULT.inbox_client_bytes;
-    const PEER: Source = Source::Peer(ReplicaId(1));
-    const OTHER_PEER: Source = Source::Peer(ReplicaId(2));
+    const PEER: MessageSource = MessageSource::Peer(ReplicaId(1));
+    const OTHER_PEER: MessageSource = MessageSource::Peer(ReplicaId(2));
 
     /// A message of one byte that needs no work.
     const LIGHT: Weight = Weight { bytes: 1, work: Span::ZERO };
@@ -485,11 +503,11 @@ mod tests {
         Weight { bytes, work: Span::ZERO }
     }
 
-    fn client(id: u32) -> Source {
-        Source::Client(ClientId(id))
+    fn client(id: u32) -> MessageSource {
+        MessageSource::Client(ClientId(id))
     }
 
-    fn fill(inbox: &Inbox<u32>, source: Source, items: impl IntoIterator<Item = u32>) {
+    fn fill(inbox: &Inbox<u32>, source: MessageSource, items: impl IntoIterator<Item = u32>) {
         for item in items {
             assert_eq!(inbox.try_put(source, item, LIGHT), Ok(true));
         }
@@ -560,7 +578,7 @@ mod tests {
         let inbox = Inbox::new(&QueueLimits::DEFAULT);
         fill(&inbox, PEER, 0..MAX_MESSAGES as u32);
         assert_eq!(inbox.try_put(PEER, 0, LIGHT), Ok(false));
-        assert_eq!(inbox.try_put(Source::Relayed(ReplicaId(1)), 0, LIGHT), Ok(true));
+        assert_eq!(inbox.try_put(MessageSource::Relayed(ReplicaId(1)), 0, LIGHT), Ok(true));
         assert_eq!(inbox.try_put(OTHER_PEER, 0, LIGHT), Ok(true));
     }
 

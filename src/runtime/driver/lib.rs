@@ -72,7 +72,7 @@ mod turns;
 
 pub use disk::Disk;
 pub use event_loop::{EventLoop, Host, LoopProgress, StopError, require_version};
-pub use inbox::{Depth, Source};
+pub use inbox::{Depth, MessageSource};
 pub use limits::QueueLimits;
 pub use outboxes::{OpenOutbox, Outboxes};
 pub use platform::{Platform, Sleep};

@@ -1,7 +1,7 @@
 //! The bounds of a server's queues, and the sizes from which work moves to other threads (LI-1).
 
 use quorate_core::types::Span;
-use quorate_link::Room;
+use quorate_link::Capacity;
 
 /// Nodes use the constants below. The simulator also draws small limits, so that its loads reach them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -12,11 +12,11 @@ pub struct QueueLimits {
     /// effects that a step collects are not.
     pub step_result_bytes: usize,
     /// Waiting messages of one source.
-    pub inbox: Room,
+    pub inbox: Capacity,
     /// Waiting bytes of all clients together; one larger message is allowed.
     pub inbox_client_bytes: usize,
     /// The outbox of a client's process.
-    pub process_outbox: Room,
+    pub process_outbox: Capacity,
     /// Bytes in all outboxes of a client. Above it, the connection with the fullest one is closed.
     pub client_outbox_bytes: usize,
     /// Waiting answers for one replica, or for all processes of one client. Further ones are
@@ -41,9 +41,9 @@ impl QueueLimits {
     pub const DEFAULT: QueueLimits = QueueLimits {
         step_events: 512,
         step_result_bytes: 8 << 20,
-        inbox: Room { frames: 1_024, bytes: 16 << 20 },
+        inbox: Capacity { frames: 1_024, bytes: 16 << 20 },
         inbox_client_bytes: 64 << 20,
-        process_outbox: Room::CLIENT,
+        process_outbox: Capacity::CLIENT,
         client_outbox_bytes: 64 << 20,
         waiting_answers: 1_024,
         inline_bytes: 64 << 10,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ClientProcess, Epoch, ProcessId, ReplicaId};
 use quorate_core::wire;
-use quorate_link::{Outbox, Room};
+use quorate_link::{Capacity, Outbox};
 use quorate_message::{ActiveEpoch, PeerMessage};
 use quorate_replica::{Outgoing, Remote, To};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ const UNCHECKED_DIVISOR: usize = 256;
 
 /// The outboxes of one server.
 pub struct Outboxes {
-    process_room: Room,
+    process_room: Capacity,
     max_client_bytes: usize,
     /// The current epoch, whose version decides how messages are encoded (TR-6).
     epoch: Mutex<Option<Arc<ActiveEpoch>>>,

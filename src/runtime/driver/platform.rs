@@ -1,7 +1,7 @@
 //! The clocks, threads and counters that a server gets from its caller.
 
 use quorate_core::types::{Principal, Span};
-use quorate_message::Reject;
+use quorate_message::DropReason;
 use quorate_replica::Now;
 use std::pin::Pin;
 
@@ -30,7 +30,7 @@ pub trait Platform: Send + Sync {
     }
 
     /// Counts a message that was rejected before it reached the replica.
-    fn count_rejected(&self, _from: Principal, _reject: Reject) {}
+    fn count_rejected(&self, _from: Principal, _reject: DropReason) {}
 
     /// Counts a message that has waited, because its sender was beyond its budget.
     fn count_throttled(&self, _from: Principal) {}

@@ -12,11 +12,11 @@
 use crate::budget::{cost_of_bytes, cost_of_message, cost_of_reading, cost_of_signatures};
 use crate::event::{Event, input_of, principal_of};
 use crate::inbox::{Closed, Weight};
-use crate::{Server, Source};
+use crate::{MessageSource, Server};
 use bytes::Bytes;
 use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
 use quorate_core::wire::{Blob, MIN_SHARED_BYTES};
-use quorate_message::{PeerMessage, Reject};
+use quorate_message::{DropReason, PeerMessage};
 use quorate_replica::{Input, Remote};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -90,7 +90,7 @@ impl Server {
 
     /// Charges a client for a frame that the node handles itself.
     pub fn charge_for_frame(&self, from: ClientId, bytes: usize) {
-        self.budgets.charge(Source::Client(from), cost_of_message(bytes));
+        self.budgets.charge(MessageSource::Client(from), cost_of_message(bytes));
     }
 
     /// Tells the replica that a part of a large frame has arrived (TR-3), unless the peer's queue
@@ -98,7 +98,7 @@ impl Server {
     pub fn note_sending(&self, from: ReplicaId) {
         let event = Event::Input(Input::Sending(from));
         // This fails only if the server stops.
-        let _ = self.inbox.try_put(Source::Peer(from), event, Weight::default());
+        let _ = self.inbox.try_put(MessageSource::Peer(from), event, Weight::default());
     }
 
     /// Puts the message of a frame into the inbox, and waits while the sender's queue is full.
@@ -135,16 +135,16 @@ impl Server {
         to: ClientId,
         compute: impl FnOnce() -> (Bytes, T) + Send + 'static,
     ) -> (Bytes, T) {
-        let (response, rest) = self.run_long_work(Source::Client(to), compute).await;
-        self.budgets.charge(Source::Client(to), cost_of_message(response.len()));
+        let (response, rest) = self.run_long_work(MessageSource::Client(to), compute).await;
+        self.budgets.charge(MessageSource::Client(to), cost_of_message(response.len()));
         (response, rest)
     }
 
     /// Drops the request if the peer has relayed too many. While a request waits, its backups offer
     /// it again.
     async fn receive_relayed(&self, from: ReplicaId, frame: Bytes) -> Result<(), ReceiveError> {
-        self.budgets.charge(Source::Peer(from), cost_of_reading(frame.len()));
-        let source = Source::Relayed(from);
+        self.budgets.charge(MessageSource::Peer(from), cost_of_reading(frame.len()));
+        let source = MessageSource::Relayed(from);
         if !self.budgets.excess(source).is_zero() {
             self.platform.count_dropped_relay();
             return Ok(());
@@ -160,11 +160,11 @@ impl Server {
         Ok(())
     }
 
-    fn reject(&self, from: Source, reject: Reject) -> Result<(), ReceiveError> {
+    fn reject(&self, from: MessageSource, reject: DropReason) -> Result<(), ReceiveError> {
         self.platform.count_rejected(from.principal(), reject);
         match reject {
-            Reject::Malformed => Err(ReceiveError::Malformed),
-            Reject::BadSignature => Err(ReceiveError::BadSignature),
+            DropReason::Malformed => Err(ReceiveError::Malformed),
+            DropReason::BadSignature => Err(ReceiveError::BadSignature),
             _ => Ok(()),
         }
     }
@@ -173,11 +173,11 @@ impl Server {
     /// left for later, to be checked together with others.
     async fn check(
         &self,
-        from: Source,
+        from: MessageSource,
         sender: Remote,
         frame: Bytes,
         prepaid_bytes: usize,
-    ) -> Result<(Event, Weight), Reject> {
+    ) -> Result<(Event, Weight), DropReason> {
         let principal = from.principal();
         let verifier = self.verifier();
 
@@ -226,7 +226,7 @@ impl Server {
     /// for each sender, even if the sender reconnects.
     async fn run_long_work<T: Send + 'static>(
         &self,
-        from: Source,
+        from: MessageSource,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let budgets = Arc::clone(&self.budgets);

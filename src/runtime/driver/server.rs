@@ -4,9 +4,9 @@ use crate::answers::Answers;
 use crate::budget::Budgets;
 use crate::event::Event;
 use crate::inbox::Inbox;
-use crate::pool::Pool;
+use crate::pool::SignaturePool;
 use crate::signature_cache::SignatureCache;
-use crate::{Depth, Outboxes, Platform, QueueLimits, Source};
+use crate::{Depth, MessageSource, Outboxes, Platform, QueueLimits};
 use quorate_core::crypto::Scheme;
 use quorate_core::sync::RwLock;
 use quorate_message::{ActiveEpoch, Verifier};
@@ -21,7 +21,7 @@ pub struct Server {
     pub(crate) inbox: Arc<Inbox<Event>>,
     pub(crate) budgets: Arc<Budgets>,
     pub(crate) outboxes: Outboxes,
-    pub(crate) pool: Pool,
+    pub(crate) pool: SignaturePool,
     pub(crate) answers: Answers,
     scheme: &'static dyn Scheme,
     verifier: RwLock<Arc<Verifier<SignatureCache>>>,
@@ -52,7 +52,7 @@ impl Server {
                 epoch.committee(),
             )),
             outboxes,
-            pool: Pool::default(),
+            pool: SignaturePool::default(),
             answers: Answers::new(limits.waiting_answers),
             verifier: RwLock::new(verifier_for(epoch, scheme)),
             platform,
@@ -136,7 +136,7 @@ impl Server {
     }
 
     /// The size of each waiting message, for checks that do not trust the counters.
-    pub fn inbox_sizes(&self) -> Vec<(Source, Vec<usize>)> {
+    pub fn inbox_sizes(&self) -> Vec<(MessageSource, Vec<usize>)> {
         let mut all = self.inbox.sizes();
         for (source, sizes) in &mut all {
             sizes.extend(self.pool.sizes(*source));

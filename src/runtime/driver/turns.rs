@@ -1,7 +1,7 @@
 //! The order in which sources are served: round-robin, with a fixed share for all clients together.
 //! So many clients cannot delay the messages of peers.
 
-use crate::Source;
+use crate::MessageSource;
 use std::collections::VecDeque;
 
 /// Turns of clients in each round, in which every peer has one.
@@ -11,20 +11,20 @@ const CLIENTS_PER_ROUND: usize = 8;
 #[derive(Default)]
 pub(crate) struct Turns {
     /// The rest of the current round.
-    round: VecDeque<Source>,
-    peers: VecDeque<Source>,
-    clients: VecDeque<Source>,
+    round: VecDeque<MessageSource>,
+    peers: VecDeque<MessageSource>,
+    clients: VecDeque<MessageSource>,
 }
 
 impl Turns {
     /// Gives a turn to a source that has none.
-    pub(crate) fn push(&mut self, source: Source) {
+    pub(crate) fn push(&mut self, source: MessageSource) {
         let waiting = if source.is_client() { &mut self.clients } else { &mut self.peers };
         waiting.push_back(source);
     }
 
     /// Takes the next turn.
-    pub(crate) fn pop(&mut self) -> Option<Source> {
+    pub(crate) fn pop(&mut self) -> Option<MessageSource> {
         if self.round.is_empty() {
             let clients = self.clients.len().min(CLIENTS_PER_ROUND);
             self.round.extend(self.peers.drain(..));
@@ -34,7 +34,7 @@ impl Turns {
     }
 
     /// Withdraws the turn of a source, if it has one. That is fast if it has just got it.
-    pub(crate) fn remove(&mut self, source: Source) {
+    pub(crate) fn remove(&mut self, source: MessageSource) {
         for waiting in [&mut self.round, &mut self.peers, &mut self.clients] {
             if let Some(index) = waiting.iter().rposition(|other| *other == source) {
                 waiting.remove(index);
@@ -51,7 +51,7 @@ impl Turns {
         self.iter().next().is_none()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Source> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = MessageSource> {
         self.round.iter().chain(&self.peers).chain(&self.clients).copied()
     }
 }

@@ -8,8 +8,8 @@ use quorate_execution::{
 };
 use quorate_message::batch::NULL;
 use quorate_message::{
-    ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, EpochProof, LedgerRecord, Origin,
-    Proposed, Reject, Verified, VerifiedGenesis, Verifier, version,
+    ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, DropReason, EpochProof,
+    LedgerRecord, Origin, Proposed, Verified, VerifiedGenesis, Verifier, version,
 };
 use quorate_state::tree::{Part, PartError, Path, TreeDownload};
 use quorate_state::{Base, RawService, Tree};
@@ -65,13 +65,13 @@ pub struct ExecutedBatch {
 #[non_exhaustive]
 pub enum ReplayError {
     #[error("the proof of epoch {0} is invalid ({1:?}): the file is forged, or of another cluster")]
-    EpochProof(Epoch, Reject),
+    EpochProof(Epoch, DropReason),
     #[error(
         "the certificate of number {0} is invalid ({1:?}): the file is forged, or of another cluster"
     )]
-    Certificate(Seq, Reject),
+    Certificate(Seq, DropReason),
     #[error("batch {0} is invalid ({1:?}): the file is forged")]
-    Batch(Seq, Reject),
+    Batch(Seq, DropReason),
     #[error("the state of checkpoint {0} is invalid ({1}): the file is forged")]
     Part(Seq, PartError),
     #[error("the state is missing or incomplete: records were removed")]
@@ -425,7 +425,7 @@ impl<S: Scheme + Clone> Replay<S> {
         batch: Option<&Batch>,
     ) -> Result<(), ReplayError> {
         if batch.map_or(NULL, Batch::digest) != digest {
-            return Err(ReplayError::Batch(seq, Reject::WrongDigest));
+            return Err(ReplayError::Batch(seq, DropReason::WrongDigest));
         }
         let verdict =
             match batch.map_or(Proposed::Null, |batch| self.verifier.proposed(batch.clone())) {

@@ -10,4 +10,4 @@ mod outbox;
 
 pub use backoff::Backoff;
 pub use limits::ConnectionLimits;
-pub use outbox::{Outbox, PIECE_BYTES, Piece, Room};
+pub use outbox::{Capacity, Outbox, PIECE_BYTES, Piece};

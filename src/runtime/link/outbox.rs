@@ -26,23 +26,23 @@ pub const PIECE_BYTES: usize = (32 << 10) - 4;
 
 /// Capacity of a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Room {
+pub struct Capacity {
     /// Maximum number of frames.
     pub frames: usize,
     /// Maximum bytes; one larger frame is allowed.
     pub bytes: usize,
 }
 
-impl Room {
+impl Capacity {
     /// For a connected replica.
-    pub const PEER: Room = Room { frames: 16_384, bytes: 64 << 20 };
+    pub const PEER: Capacity = Capacity { frames: 16_384, bytes: 64 << 20 };
     /// For a disconnected replica. When it is back, it fetches the batches that it has missed, so
     /// old proposals would arrive twice.
-    pub const DISCONNECTED: Room = Room { frames: 1_024, bytes: 256 << 10 };
+    pub const DISCONNECTED: Capacity = Capacity { frames: 1_024, bytes: 256 << 10 };
     /// For a client's requests to a disconnected replica.
-    pub const UNSENT_REQUESTS: Room = Room { frames: 1_024, bytes: 4 << 20 };
+    pub const UNSENT_REQUESTS: Capacity = Capacity { frames: 1_024, bytes: 4 << 20 };
     /// For a client.
-    pub const CLIENT: Room = Room { frames: 4_096, bytes: 8 << 20 };
+    pub const CLIENT: Capacity = Capacity { frames: 4_096, bytes: 8 << 20 };
 }
 
 /// A frame, or a part of a bulk frame.
@@ -81,7 +81,7 @@ struct Queue {
 }
 
 impl Queue {
-    fn exceeds(&self, room: Room) -> bool {
+    fn exceeds(&self, room: Capacity) -> bool {
         self.frames.len() > room.frames || (self.bytes > room.bytes && self.frames.len() > 1)
     }
 
@@ -116,7 +116,7 @@ struct Queues {
     bulk: Queue,
     /// Bytes of the first bulk frame that have left.
     taken: usize,
-    room: Room,
+    room: Capacity,
     dropped: u64,
 }
 
@@ -127,7 +127,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    pub fn new(room: Room) -> Outbox {
+    pub fn new(room: Capacity) -> Outbox {
         let queues = Queues {
             urgent: Default::default(),
             bulk: Default::default(),
@@ -153,7 +153,7 @@ impl Outbox {
 
     /// Prepares for another connection, with this capacity. A frame that has left in part starts
     /// again.
-    pub fn reconnect(&self, room: Room) {
+    pub fn reconnect(&self, room: Capacity) {
         let mut queues = self.queues.lock();
         queues.room = room;
         queues.taken = 0;
@@ -287,7 +287,7 @@ mod tests {
     use super::*;
     use Priority::{Bulk, ForView, Urgent};
 
-    fn outbox(room: Room, frames: &[(usize, Priority)]) -> Outbox {
+    fn outbox(room: Capacity, frames: &[(usize, Priority)]) -> Outbox {
         let outbox = Outbox::new(room);
         for (bytes, priority) in frames {
             outbox.push(vec![0; *bytes].into(), *priority);
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn full_outbox_drops_oldest_urgent_and_newest_bulk_frames() {
         let frames = [(1, Urgent), (2, Urgent), (3, Urgent), (50, Bulk), (60, Bulk), (4, Bulk)];
-        let outbox = outbox(Room { frames: 2, bytes: 100 }, &frames);
+        let outbox = outbox(Capacity { frames: 2, bytes: 100 }, &frames);
         assert_eq!((outbox.dropped(), outbox.depth()), (2, (4, 59)));
         assert_eq!(take(&outbox), [2, 3, 50, 4]);
     }
@@ -312,13 +312,13 @@ mod tests {
     #[test]
     fn frame_larger_than_capacity_is_sent_alone() {
         let frames = [(1, Urgent), (200, Urgent), (300, Bulk), (2, Bulk)];
-        assert_eq!(take(&outbox(Room { frames: 2, bytes: 100 }, &frames)), [200, 300]);
+        assert_eq!(take(&outbox(Capacity { frames: 2, bytes: 100 }, &frames)), [200, 300]);
     }
 
     /// TR-1
     #[test]
     fn urgent_frame_waits_for_one_piece_at_most() {
-        let outbox = outbox(Room::PEER, &[(2 * PIECE_BYTES + 5, Bulk), (6, Bulk)]);
+        let outbox = outbox(Capacity::PEER, &[(2 * PIECE_BYTES + 5, Bulk), (6, Bulk)]);
         assert_eq!(take(&outbox), [PIECE_BYTES]);
         outbox.push(vec![0; 1].into(), Urgent);
         assert_eq!(take(&outbox), [1, PIECE_BYTES]);
@@ -329,7 +329,7 @@ mod tests {
     /// TR-1
     #[test]
     fn messages_of_a_view_change_overtake_bulk_frames_and_let_urgent_ones_pass() {
-        let outbox = outbox(Room::PEER, &[(9, Bulk), (PIECE_BYTES + 1, ForView(View(1)))]);
+        let outbox = outbox(Capacity::PEER, &[(9, Bulk), (PIECE_BYTES + 1, ForView(View(1)))]);
         assert_eq!(take(&outbox), [PIECE_BYTES]);
         outbox.push(vec![0; PIECE_BYTES + 2].into(), ForView(View(1)));
         assert_eq!(take(&outbox), [1]);
@@ -343,7 +343,7 @@ mod tests {
     fn message_for_a_later_view_replaces_those_that_have_not_begun_to_leave() {
         let [first, second] = [1, 2].map(|view| ForView(View(view)));
         let frames = [(1, first), (2 * PIECE_BYTES, first), (3, Urgent), (4, Bulk), (5, second)];
-        let outbox = outbox(Room::PEER, &frames);
+        let outbox = outbox(Capacity::PEER, &frames);
         outbox.push(vec![0; 6].into(), first);
         assert_eq!(take(&outbox), [3, 5, 6, 4]);
         assert_eq!(outbox.depth(), (0, 0));
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn message_for_a_view_does_not_wait_for_a_batch_or_an_outdated_one_that_has_begun() {
         for begun in [Bulk, ForView(View(1))] {
-            let outbox = outbox(Room::PEER, &[(PIECE_BYTES + 1, begun)]);
+            let outbox = outbox(Capacity::PEER, &[(PIECE_BYTES + 1, begun)]);
             assert_eq!(take(&outbox), [PIECE_BYTES]);
             outbox.push(vec![0; 2 * PIECE_BYTES].into(), ForView(View(2)));
             assert_eq!(take(&outbox), [2 * PIECE_BYTES, 1]);
@@ -364,16 +364,16 @@ mod tests {
     #[test]
     fn bulk_frame_overtakes_nothing() {
         let half = (MAX_URGENT_BYTES / 2, Urgent);
-        let outbox = outbox(Room::PEER, &[half, half, half, (1, Bulk)]);
+        let outbox = outbox(Capacity::PEER, &[half, half, half, (1, Bulk)]);
         assert_eq!(take(&outbox), [half.0, half.0]);
         assert_eq!(take(&outbox), [half.0, 1]);
     }
 
     #[test]
     fn new_connection_gets_whole_frames_within_its_capacity() {
-        let outbox = outbox(Room::PEER, &[(PIECE_BYTES + 1, Bulk), (2, Bulk), (3, Bulk)]);
+        let outbox = outbox(Capacity::PEER, &[(PIECE_BYTES + 1, Bulk), (2, Bulk), (3, Bulk)]);
         assert_eq!(take(&outbox), [PIECE_BYTES]);
-        outbox.reconnect(Room { frames: 2, bytes: usize::MAX });
+        outbox.reconnect(Capacity { frames: 2, bytes: usize::MAX });
         assert_eq!([take(&outbox), take(&outbox)], [vec![PIECE_BYTES], vec![1, 2]]);
     }
 }

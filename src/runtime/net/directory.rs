@@ -10,7 +10,7 @@ use quorate_core::types::{ClientId, Committee, Principal, ReplicaId, Timestamp};
 use quorate_core::wire;
 use quorate_message::Parameters;
 use quorate_message::genesis::{BadGenesis, VerifiedGenesis};
-use quorate_message::{ActiveEpoch, Contact, Member, Reject};
+use quorate_message::{ActiveEpoch, Contact, DropReason, Member};
 use quorate_state::{ClientRecord, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub enum BadDirectory {
         "its epoch proofs are invalid ({0:?}): the file was changed; replace it with the cluster.toml \
          of your party"
     )]
-    EpochProofs(Reject),
+    EpochProofs(DropReason),
 }
 
 /// The replicas and clients of a cluster, by TLS key and by ID. Both may change while the cluster

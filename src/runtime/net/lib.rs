@@ -68,5 +68,5 @@ pub use identity::Identity;
 pub use peer_connection::{ConnectionState, FrameSink, PeerConnection, ReceivedFrame};
 pub use peer_connections::PeerConnections;
 pub use quorate_core::types::Principal;
-pub use quorate_link::{ConnectionLimits, Outbox, Piece, Room, limits};
+pub use quorate_link::{Capacity, ConnectionLimits, Outbox, Piece, limits};
 pub use refusal::ConnectionRefusal;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ReplicaId, Span};
-use quorate_link::{Backoff, Outbox, Room};
+use quorate_link::{Backoff, Capacity, Outbox};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -93,7 +93,7 @@ pub struct PeerConnection {
     to: ReplicaId,
     outbox: Arc<Outbox>,
     /// The capacity of the outbox while there is no connection.
-    idle_room: Room,
+    idle_room: Capacity,
     state: Mutex<ConnectionState>,
     /// Whether this connection or another one of the same node was ever connected.
     was_connected: Arc<AtomicBool>,
@@ -109,7 +109,11 @@ pub struct PeerConnection {
 
 impl PeerConnection {
     /// Creates a connection. [`PeerConnection::run`] connects it.
-    pub fn new(to: ReplicaId, idle_room: Room, was_connected: Arc<AtomicBool>) -> PeerConnection {
+    pub fn new(
+        to: ReplicaId,
+        idle_room: Capacity,
+        was_connected: Arc<AtomicBool>,
+    ) -> PeerConnection {
         PeerConnection {
             to,
             outbox: Arc::new(Outbox::new(idle_room)),
@@ -213,8 +217,8 @@ impl PeerConnection {
         }
     }
 
-    /// If the replica has flooded this node, tells the recipient, and waits until the endpoint would
-    /// dial it again.
+    /// If the replica has flooded this node, tells the recipient, and waits until the endpoint
+    /// would dial it again.
     async fn wait_while_suspended(&self, endpoint: &Endpoint, recipient: Option<&FrameSink>) {
         let Some(length) = endpoint.suspension_of(self.to) else { return };
         let why = "it is suspended for some seconds, because it has sent a flood";
@@ -315,7 +319,7 @@ impl PeerConnection {
 
     pub fn set_connected(&self) {
         self.was_connected.store(true, Ordering::SeqCst);
-        self.outbox.reconnect(Room::PEER);
+        self.outbox.reconnect(Capacity::PEER);
         self.set_state(ConnectionState::Connected);
     }
 
@@ -377,7 +381,7 @@ mod tests {
     /// Fault K1: a replica that sends faster than this node processes cannot fill its memory.
     #[test]
     fn bytes_of_unprocessed_frames_are_limited() {
-        let connection = PeerConnection::new(ReplicaId(1), Room::DISCONNECTED, Arc::default());
+        let connection = PeerConnection::new(ReplicaId(1), Capacity::DISCONNECTED, Arc::default());
         let frame = Bytes::from(vec![0; MAX_RECEIVED_BYTES / 2]);
         let mut context = Context::from_waker(Waker::noop());
         let mut receive = |bytes: &Bytes| match pin!(connection.received(

@@ -1,6 +1,6 @@
 //! The connections of a node to the replicas, which follow changes of the members.
 
-use super::{Endpoint, FrameSink, Listed, PeerConnection, Principal, Room};
+use super::{Capacity, Endpoint, FrameSink, Listed, PeerConnection, Principal};
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::RwLock;
 use quorate_core::types::ReplicaId;
@@ -34,8 +34,8 @@ impl PeerConnections {
             listed.remove(&own);
         }
         let room = match endpoint.principal() {
-            Principal::Replica(_) => Room::DISCONNECTED,
-            Principal::Client(_) => Room::UNSENT_REQUESTS,
+            Principal::Replica(_) => Capacity::DISCONNECTED,
+            Principal::Client(_) => Capacity::UNSENT_REQUESTS,
         };
         let mut peers = self.running.write();
         let key_of = |id: &ReplicaId| listed.get(id).map(|listed| listed.tls_key);
@@ -83,7 +83,7 @@ impl PeerConnections {
         let running = |id| {
             let connection = Arc::new(PeerConnection::new(
                 id,
-                Room::UNSENT_REQUESTS,
+                Capacity::UNSENT_REQUESTS,
                 Arc::clone(&peers.was_connected),
             ));
             (id, Running { tls_key: PublicKey([0; 32]), connection, _task: JoinSet::new() })

@@ -37,7 +37,7 @@ const INDEX: &str = "\
 ";
 
 /// The data that the responses are made from.
-pub(super) struct Sources {
+pub(super) struct AdminContext {
     pub(super) published: Arc<Published>,
     pub(super) metrics: Arc<Metrics>,
     /// The data directory.
@@ -53,7 +53,7 @@ pub(super) struct Sources {
 pub(super) async fn serve(
     listener: TcpListener,
     limits: HttpLimits,
-    sources: Sources,
+    sources: AdminContext,
     allowed_hosts: Vec<String>,
 ) {
     let respond = move |request: &admin_listener::Request| {
@@ -86,7 +86,7 @@ fn json(value: &impl Serialize) -> Response<String> {
     response(StatusCode::OK, "application/json", body)
 }
 
-impl Sources {
+impl AdminContext {
     fn page(&self, uri: &Uri) -> Response<String> {
         match uri.path() {
             "/" => text(StatusCode::OK, INDEX),

@@ -2,7 +2,7 @@
 //!
 //! The names are part of the interface: dashboards and alerts use them.
 
-use quorate_message::Reject;
+use quorate_message::DropReason;
 use quorate_replica::ViewChangeReason;
 
 /// Whether correct replicas and clients also cause a rejection.
@@ -25,50 +25,50 @@ impl RejectKind {
 }
 
 /// The kind of a rejection, and its value of the label `cause`.
-pub(super) fn describe_reject(reject: Reject) -> (RejectKind, &'static str) {
+pub(super) fn describe_reject(reject: DropReason) -> (RejectKind, &'static str) {
     use RejectKind::{Hostile, Normal};
     match reject {
-        Reject::Malformed => (Hostile, "malformed"),
-        Reject::UnknownAuthor => (Hostile, "unknown_author"),
-        Reject::BadSignature => (Hostile, "bad_signature"),
-        Reject::WrongRole => (Hostile, "wrong_role"),
-        Reject::OutOfRange => (Hostile, "out_of_range"),
-        Reject::TooLarge => (Hostile, "too_large"),
-        Reject::WrongDigest => (Hostile, "wrong_digest"),
-        Reject::RepeatedItem => (Hostile, "repeated_request"),
-        Reject::BadCertificate => (Hostile, "bad_certificate"),
-        Reject::BadViewChange => (Hostile, "bad_view_change"),
-        Reject::BadNewView => (Hostile, "bad_new_view"),
-        Reject::NoConflict => (Hostile, "false_evidence"),
-        Reject::BadEpochProof => (Hostile, "bad_link"),
-        Reject::ContradictsClusterFile => (Hostile, "contradicts_cluster_file"),
-        Reject::NotFromAuthor => (Hostile, "not_from_author"),
-        Reject::Conflict => (Hostile, "conflict"),
-        Reject::NotChosen => (Hostile, "not_chosen"),
-        Reject::ForgedRequest => (Hostile, "forged_request"),
-        Reject::WrongPart => (Hostile, "wrong_state_part"),
+        DropReason::Malformed => (Hostile, "malformed"),
+        DropReason::UnknownAuthor => (Hostile, "unknown_author"),
+        DropReason::BadSignature => (Hostile, "bad_signature"),
+        DropReason::WrongRole => (Hostile, "wrong_role"),
+        DropReason::OutOfRange => (Hostile, "out_of_range"),
+        DropReason::TooLarge => (Hostile, "too_large"),
+        DropReason::WrongDigest => (Hostile, "wrong_digest"),
+        DropReason::RepeatedItem => (Hostile, "repeated_request"),
+        DropReason::BadCertificate => (Hostile, "bad_certificate"),
+        DropReason::BadViewChange => (Hostile, "bad_view_change"),
+        DropReason::BadNewView => (Hostile, "bad_new_view"),
+        DropReason::NoConflict => (Hostile, "false_evidence"),
+        DropReason::BadEpochProof => (Hostile, "bad_link"),
+        DropReason::ContradictsClusterFile => (Hostile, "contradicts_cluster_file"),
+        DropReason::NotFromAuthor => (Hostile, "not_from_author"),
+        DropReason::Conflict => (Hostile, "conflict"),
+        DropReason::NotChosen => (Hostile, "not_chosen"),
+        DropReason::ForgedRequest => (Hostile, "forged_request"),
+        DropReason::WrongPart => (Hostile, "wrong_state_part"),
         // A restarted primary may fetch a proposal that it signed before and has forgotten.
-        Reject::FromSelf => (Normal, "from_self"),
-        Reject::NotAMember => (Normal, "not_a_member"),
-        Reject::OldView => (Normal, "old_view"),
-        Reject::FutureView => (Normal, "future_view"),
-        Reject::ChangingViews => (Normal, "changing_views"),
-        Reject::BelowWindow => (Normal, "below_window"),
-        Reject::AboveWindow => (Normal, "above_window"),
-        Reject::Duplicate => (Normal, "duplicate"),
+        DropReason::FromSelf => (Normal, "from_self"),
+        DropReason::NotAMember => (Normal, "not_a_member"),
+        DropReason::OldView => (Normal, "old_view"),
+        DropReason::FutureView => (Normal, "future_view"),
+        DropReason::ChangingViews => (Normal, "changing_views"),
+        DropReason::BelowWindow => (Normal, "below_window"),
+        DropReason::AboveWindow => (Normal, "above_window"),
+        DropReason::Duplicate => (Normal, "duplicate"),
         // The clocks of correct replicas may differ by more than the tolerance.
-        Reject::BadTime => (Normal, "bad_time"),
-        Reject::EmptyBatchTooSoon => (Normal, "empty_batch_too_soon"),
-        Reject::OtherEpoch => (Normal, "other_epoch"),
-        Reject::WrongNextKey => (Normal, "wrong_next_key"),
-        Reject::WrongTimer => (Normal, "wrong_timer"),
-        Reject::Unrequested => (Normal, "unrequested"),
-        Reject::NotHere => (Normal, "not_available"),
-        Reject::NotReady => (Normal, "not_ready"),
-        Reject::UnknownClient => (Normal, "unknown_client"),
-        Reject::Acknowledged => (Normal, "acknowledged"),
-        Reject::WrongNonce => (Normal, "wrong_nonce"),
-        Reject::OldCertificate => (Normal, "old_certificate"),
+        DropReason::BadTime => (Normal, "bad_time"),
+        DropReason::EmptyBatchTooSoon => (Normal, "empty_batch_too_soon"),
+        DropReason::OtherEpoch => (Normal, "other_epoch"),
+        DropReason::WrongNextKey => (Normal, "wrong_next_key"),
+        DropReason::WrongTimer => (Normal, "wrong_timer"),
+        DropReason::Unrequested => (Normal, "unrequested"),
+        DropReason::NotHere => (Normal, "not_available"),
+        DropReason::NotReady => (Normal, "not_ready"),
+        DropReason::UnknownClient => (Normal, "unknown_client"),
+        DropReason::Acknowledged => (Normal, "acknowledged"),
+        DropReason::WrongNonce => (Normal, "wrong_nonce"),
+        DropReason::OldCertificate => (Normal, "old_certificate"),
     }
 }
 

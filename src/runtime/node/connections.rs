@@ -12,7 +12,7 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, ClientProcess, ReplicaId};
 use quorate_driver::{ReceiveError, Server};
-use quorate_message::Reject;
+use quorate_message::DropReason;
 use quorate_net::client_query::ClientQuery;
 use quorate_net::heartbeat;
 use quorate_net::refusal::Counters;
@@ -277,7 +277,7 @@ impl Incoming<'_> {
             writer.write(&[answer]).await?;
             frame = self.next_frame().await?;
         }
-        metrics.count_rejected(self.principal.into(), Reject::Malformed);
+        metrics.count_rejected(self.principal.into(), DropReason::Malformed);
         Err(ReceiveError::Malformed.into())
     }
 

@@ -14,7 +14,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
 use quorate_driver::Depth;
-use quorate_message::{ActiveEpoch, Reject};
+use quorate_message::{ActiveEpoch, DropReason};
 use quorate_net::node_status::{NodeStatus, RunState};
 use quorate_net::{Directory, Principal};
 use quorate_replica::{Replica, ViewChangeReason};
@@ -353,7 +353,7 @@ impl Metrics {
     }
 
     /// Counts a rejected message.
-    pub(super) fn count_rejected(&self, sender: Sender, reject: Reject) {
+    pub(super) fn count_rejected(&self, sender: Sender, reject: DropReason) {
         let from = self.label_of(sender);
         let (kind, cause) = describe_reject(reject);
         let labels = RejectLabels { from, kind: kind.name(), cause };

@@ -7,7 +7,7 @@ use super::progress::{Position, Progress};
 use super::proposals::Proposals;
 use super::waits::Waits;
 use quorate_core::types::{Instant, ReplicaId, Seq, Span, View};
-use quorate_message::{ActiveEpoch, Reject, VerifiedPeerMessage};
+use quorate_message::{ActiveEpoch, DropReason, VerifiedPeerMessage};
 use quorate_net::node_status::{NodeStatus, SinceStart, ViewChangeStatus};
 use quorate_replica::{Input, Notice, Record, Replica, Split, ViewChangeReason};
 use std::collections::{BTreeMap, VecDeque};
@@ -317,7 +317,7 @@ impl Monitor {
         self.last_view_change = Some((view.0, words, now));
     }
 
-    fn on_rejected(&self, from: Option<ReplicaId>, reject: Reject) {
+    fn on_rejected(&self, from: Option<ReplicaId>, reject: DropReason) {
         let sender = from.map_or(Sender::Clients, Sender::Peer);
         self.metrics.count_rejected(sender, reject);
         tracing::trace!(?from, ?reject, "rejected a message");

@@ -6,7 +6,7 @@ use super::metrics::Metrics;
 use super::start::thread_error;
 use quorate_core::types::{Principal, Span};
 use quorate_driver::{Platform, Sleep};
-use quorate_message::Reject;
+use quorate_message::DropReason;
 use quorate_net::strangers::thread_cpu_time;
 use quorate_replica::Now;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -68,7 +68,7 @@ impl Platform for System {
         self.spare_thread.0.send(work).expect("the thread runs while it has a sender");
     }
 
-    fn count_rejected(&self, from: Principal, reject: Reject) {
+    fn count_rejected(&self, from: Principal, reject: DropReason) {
         self.metrics.count_rejected(from.into(), reject);
     }
 

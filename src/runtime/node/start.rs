@@ -115,7 +115,8 @@ pub(super) fn run(
     }
 }
 
-/// Starts the threads that check signatures and compute answers, so that neither blocks the replica.
+/// Starts the threads that check signatures and compute answers, so that neither blocks the
+/// replica.
 fn start_workers(
     id: ReplicaId,
     server: &Arc<Server>,
@@ -307,7 +308,7 @@ async fn assemble(
         recorder,
     };
     tasks.spawn_on(connections::accept(acceptor, context), &io_runtime);
-    let sources = admin::Sources {
+    let sources = admin::AdminContext {
         published: Arc::clone(&published),
         metrics,
         data: config.data,

@@ -369,7 +369,7 @@ impl Storage {
     pub fn work(&mut self, worker: Worker) {
         match worker {
             Worker::States => self.state_writer.work(),
-            Worker::Housekeeping => self.log.keep_house(),
+            Worker::Housekeeping => self.log.do_housekeeping(),
             Worker::Scrub => self.scrubber.work(),
         }
     }

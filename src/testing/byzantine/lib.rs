@@ -245,7 +245,7 @@ impl ByzantineReplica {
 fn signed(message: &VerifiedPeerMessage) -> Option<PeerMessage> {
     Some(match message {
         VerifiedPeerMessage::Propose(proposal, batch) => {
-            PeerMessage::Propose(Signed::clone(proposal), batch.clone().exempt())
+            PeerMessage::Propose(Signed::clone(proposal), batch.clone().without_check())
         }
         VerifiedPeerMessage::Prepare(vote) => PeerMessage::Prepare(Signed::clone(vote)),
         VerifiedPeerMessage::Commit(vote) => PeerMessage::Commit(Signed::clone(vote)),

@@ -6,7 +6,7 @@
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Principal, Span};
 use quorate_driver::{Platform, Sleep};
-use quorate_message::Reject;
+use quorate_message::DropReason;
 use quorate_replica::Now;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 pub enum Request {
     Sleep(Span, oneshot::Sender<()>),
     Run(Box<dyn FnOnce() + Send>),
-    CountRejected(Principal, Reject),
+    CountRejected(Principal, DropReason),
 }
 
 struct Shared<K> {
@@ -54,7 +54,7 @@ impl<K: Send> Platform for SimulatedPlatform<K> {
         self.0.lock().requests.push(Request::Run(work));
     }
 
-    fn count_rejected(&self, from: Principal, reject: Reject) {
+    fn count_rejected(&self, from: Principal, reject: DropReason) {
         self.0.lock().requests.push(Request::CountRejected(from, reject));
     }
 }

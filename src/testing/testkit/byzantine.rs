@@ -212,7 +212,7 @@ impl Role {
         // A backup usually learns of a request from the primary's proposal.
         if let Input::Peer { message, .. } = input
             && let VerifiedPeerMessage::Propose(_, batch) = &**message
-            && let Some(batch) = batch.clone().exempt()
+            && let Some(batch) = batch.clone().without_check()
         {
             self.audience.on_batch(&batch, state);
         }

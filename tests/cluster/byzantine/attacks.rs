@@ -458,7 +458,7 @@ pub(super) fn requests(
 ) -> Vec<Bytes> {
     let config = cluster.client_config(client);
     let keys = config.keys().expect("valid keys");
-    let session = SessionId { born: Seq(u64::MAX), ..SESSION };
+    let session = SessionId { valid_from: Seq(u64::MAX), ..SESSION };
     let request =
         |first| sign_request(&config, &keys, session, first, vec![Blob::default(); operations]);
     numbers.map(|first| bytes(&ClientMessage::Request(request(first)))).collect()

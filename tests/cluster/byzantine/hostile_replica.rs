@@ -18,7 +18,7 @@ use quorate_config::ports;
 use quorate_core::types::{ClientId, Digest, Epoch, Nonce, ReplicaId, RequestNumber};
 use quorate_core::wire::{self, Blob};
 use quorate_kv::{Event, Item, LeaseId};
-use quorate_message::stream::{Grant, Page, StreamId, StreamedEvent};
+use quorate_message::stream::{Page, StreamId, StreamedEvent, WatchCredit};
 use quorate_message::{
     ClientMessage, Confirmation, LedgerRecord, LedgerResponse, Parameters, Signed, ToClient,
 };
@@ -157,7 +157,7 @@ struct FalseLength {
 
 impl Attack for Arc<FalseLength> {
     fn respond(&self, message: ClientMessage) -> Vec<Bytes> {
-        if let ClientMessage::Grant(grant) = message {
+        if let ClientMessage::Credit(grant) = message {
             *self.stream.lock().expect("no panic") = Some(grant.stream);
         }
         Vec::new()
@@ -221,13 +221,13 @@ async fn false_length_does_not_stop_the_watches_of_a_gateway() {
 /// ever.
 #[derive(Default)]
 struct FutureEvents {
-    last_grant: Mutex<Option<Grant>>,
+    last_grant: Mutex<Option<WatchCredit>>,
     sent: AtomicU64,
 }
 
 impl Attack for FutureEvents {
     fn respond(&self, message: ClientMessage) -> Vec<Bytes> {
-        if let ClientMessage::Grant(grant) = message {
+        if let ClientMessage::Credit(grant) = message {
             *self.last_grant.lock().expect("no panic") = Some(grant);
         }
         Vec::new()

@@ -5,7 +5,7 @@ use quorate_client::Error;
 use quorate_core::types::Span;
 use quorate_kv::{LeaseId, LeaseOperation};
 use quorate_message::Parameters;
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -89,7 +89,7 @@ async fn evicted_client_continues() {
     let write =
         async |client: &quorate_client::KeyValueClient| match client.put(b"key", b"value").await {
             Ok(_) => true,
-            Err(Error::Unknown { declined: Some(Refusal::Expired), .. }) => false,
+            Err(Error::Unknown { declined: Some(SessionRefusal::Expired), .. }) => false,
             Err(other) => panic!("{other}"),
         };
     // On a slow machine, the client may be idle, and then starts a new session by itself.

@@ -9,7 +9,7 @@ use quorate_core::types::Span;
 use quorate_core::types::{Epoch, Timestamp};
 use quorate_core::wire::{self, Wire};
 use quorate_kv::KvOperation;
-use quorate_message::{Batch, Parameters, PeerMessage, Reject, Signable, version};
+use quorate_message::{Batch, DropReason, Parameters, PeerMessage, Signable, version};
 use quorate_replica::{Record, VerifiedRecord};
 use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeMap;
@@ -211,7 +211,7 @@ fn record_from_the_log_is_refused_with_another_batch() {
         .map(|record| VerifiedRecord::verify(&samples.cluster.verifier, record).err())
         .collect();
 
-    assert_eq!(refusals, [Some(Reject::WrongDigest); 3]);
+    assert_eq!(refusals, [Some(DropReason::WrongDigest); 3]);
 }
 
 /// The tags are part of each signed statement.

@@ -12,7 +12,7 @@ use quorate_core::types::{
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::address::is_address;
 use quorate_message::command::MAX_COMMAND_BYTES;
-use quorate_message::stream::{Grant, StreamId};
+use quorate_message::stream::{StreamId, WatchCredit};
 use quorate_message::{
     Admins, Basis, Change, ChangeProposal, ClientMessage, Command, Fetch, Genesis, Offer, Origin,
     Parameters, PeerMessage, ProposalId, SignedProposal, StatusMessage,
@@ -70,7 +70,7 @@ fn lists_in_messages_have_exact_limits() {
     });
     assert_limit(64, |count| {
         let previous = repeated(KeyRange::all(), count);
-        let grant = Grant {
+        let grant = WatchCredit {
             stream: StreamId { watch: RequestNumber(1), restarts: 0 },
             topic: Topic { keys: KeyRange::all(), previous, reports_revisions: false },
             from: Position { through: 1, events: 0 },
@@ -78,7 +78,7 @@ fn lists_in_messages_have_exact_limits() {
             credit: 1,
             is_carrier: true,
         };
-        cluster.verifier.client(ClientMessage::Grant(grant)).is_ok()
+        cluster.verifier.client(ClientMessage::Credit(grant)).is_ok()
     });
 }
 

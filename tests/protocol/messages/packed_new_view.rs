@@ -4,7 +4,7 @@ use quorate_core::crypto::Signature;
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::{
-    Endorsement, NewView, Parameters, PeerMessage, Reject, Signed, VerifiedPeerMessage,
+    DropReason, Endorsement, NewView, Parameters, PeerMessage, Signed, VerifiedPeerMessage,
 };
 use world::certificates::{CLIENTS, digest, endorsements, parameters};
 use world::{Cluster, Signatures, prepared_of};
@@ -31,10 +31,10 @@ fn pack(cluster: &Cluster, new_view: &Signed<NewView>) -> Vec<u8> {
     PeerMessage::NewView(new_view.clone()).to_packed_frame(&cluster.epoch)
 }
 
-fn receive(cluster: &Cluster, frame: &[u8]) -> Result<Signed<NewView>, Reject> {
+fn receive(cluster: &Cluster, frame: &[u8]) -> Result<Signed<NewView>, DropReason> {
     match cluster.verifier.peer_frame(frame)? {
         (_, VerifiedPeerMessage::NewView(new_view)) => Ok(new_view.into_inner()),
-        _ => Err(Reject::OtherEpoch),
+        _ => Err(DropReason::OtherEpoch),
     }
 }
 
@@ -109,7 +109,7 @@ fn version_3_neither_sends_nor_accepts_packed_new_views() {
     let plain = PeerMessage::NewView(new_view.clone()).to_frame(Epoch::FIRST);
 
     assert_eq!(pack(&old, &new_view), plain);
-    assert_eq!(receive(&old, &pack(&Cluster::of(4), &new_view)), Err(Reject::Malformed));
+    assert_eq!(receive(&old, &pack(&Cluster::of(4), &new_view)), Err(DropReason::Malformed));
 }
 
 #[test]
@@ -129,21 +129,21 @@ fn no_byte_can_change_unnoticed() {
 fn table_must_match_its_rows_and_columns() {
     let cluster = Cluster::of(4);
     let verdict = |signers, rows: &[u8]| receive(&cluster, &crafted(3, 1, signers, rows)).err();
-    assert_eq!(verdict(3, &[0b111, 0b111, 0]), Some(Reject::BadNewView), "it is unpacked");
+    assert_eq!(verdict(3, &[0b111, 0b111, 0]), Some(DropReason::BadNewView), "it is unpacked");
 
-    assert_eq!(verdict(3, &[0b111, 0b111]), Some(Reject::Malformed), "a missing row");
-    assert_eq!(verdict(3, &[0b111, 0b1011, 0]), Some(Reject::Malformed), "a missing column");
-    assert_eq!(verdict(3, &[0b111, 0b110, 0]), Some(Reject::Malformed), "no pre-prepare");
-    assert_eq!(verdict(0, &[]), Some(Reject::Malformed), "no columns");
+    assert_eq!(verdict(3, &[0b111, 0b111]), Some(DropReason::Malformed), "a missing row");
+    assert_eq!(verdict(3, &[0b111, 0b1011, 0]), Some(DropReason::Malformed), "a missing column");
+    assert_eq!(verdict(3, &[0b111, 0b110, 0]), Some(DropReason::Malformed), "no pre-prepare");
+    assert_eq!(verdict(0, &[]), Some(DropReason::Malformed), "no columns");
 }
 
 #[test]
 fn unpacking_stops_at_a_quorum_times_the_frame_and_at_the_largest_new_view() {
     let large_window = Cluster::new(4, CLIENTS, Parameters::default());
     let many_rows = crafted(20, 1, 16, &[0xff; 40]);
-    assert_eq!(receive(&large_window, &many_rows), Err(Reject::TooLarge));
+    assert_eq!(receive(&large_window, &many_rows), Err(DropReason::TooLarge));
 
     let many_tables = crafted(3, 20, 3, &[0b111; 3]);
-    assert_eq!(receive(&large_window, &many_tables), Err(Reject::BadNewView));
-    assert_eq!(receive(&Cluster::of(4), &many_tables), Err(Reject::TooLarge));
+    assert_eq!(receive(&large_window, &many_tables), Err(DropReason::BadNewView));
+    assert_eq!(receive(&Cluster::of(4), &many_tables), Err(DropReason::TooLarge));
 }

@@ -15,13 +15,13 @@ use quorate_core::wire::{self, Blob, List, Malformed, Wire};
 use quorate_message::ResponseHead;
 use quorate_message::{
     Batch, BatchItem, Checkpoint, CheckpointCertificate, ClientMessage, Commit, CommitCertificate,
-    Endorsement, EpochProof, Evidence, Fetch, FutureTime, Genesis, Marker, NewView, NextKey, Offer,
-    Parameters, PeerMessage, PrePrepare, Prepare, PreparedCertificate, ReceiptBody,
-    ReceiptCertificate, Reject, Reply, ReplyOutcome, Request, Signed, SignedVote, StartAnswer,
+    DropReason, Endorsement, EpochProof, Evidence, Fetch, FutureTime, Genesis, Marker, NewView,
+    NextKey, Offer, Parameters, PeerMessage, PrePrepare, Prepare, PreparedCertificate, ReceiptBody,
+    ReceiptCertificate, Reply, ReplyOutcome, Request, Signed, SignedVote, StartAnswer,
     StatusMessage, TimerReport, ToClient, Verifier, ViewChange,
 };
 use quorate_replica::Record;
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 use quorate_state::tree::Path;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -148,7 +148,7 @@ fn request() -> impl Strategy<Value = Signed<Request>> {
     signed(parts.prop_map(|(client, key, (session, first, acknowledged), operations)| Request {
         client: ClientId(client),
         key,
-        session: SessionId { process: ProcessId(session.into()), born: Seq(session) },
+        session: SessionId { process: ProcessId(session.into()), valid_from: Seq(session) },
         first: RequestNumber(first),
         acknowledged: RequestNumber(acknowledged),
         operations: operations.into(),
@@ -330,7 +330,7 @@ fn client_message() -> impl Strategy<Value = ClientMessage> {
     ]
 }
 
-fn refusal() -> impl Strategy<Value = Refusal> {
+fn refusal() -> impl Strategy<Value = SessionRefusal> {
     select(Samples::new().refusals())
 }
 
@@ -844,6 +844,6 @@ fn rejects_frame_above_size_limit() {
     let bytes = vec![0; wire::MAX_BYTES + 1];
     assert_eq!(
         lenient_verifier().peer_frame(&framed(&bytes)).expect_err("too large"),
-        Reject::Malformed
+        DropReason::Malformed
     );
 }

@@ -9,7 +9,7 @@ use quorate_core::types::{
 };
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::batch::NULL;
-use quorate_message::stream::{Grant, Page, StreamId, StreamedEvent};
+use quorate_message::stream::{Page, StreamId, StreamedEvent, WatchCredit};
 use quorate_message::{
     Batch, BatchItem, CheckpointCertificate, ClientMessage, Commit, Confirmation, EpochProof,
     Evidence, Fetch, Genesis, LedgerQuery, LedgerRecord, LedgerResponse, Marker, NewView, Offer,
@@ -19,7 +19,7 @@ use quorate_message::{
 use quorate_replica::Record;
 use quorate_state::stream::{Position, Topic};
 use quorate_state::tree::{Part, Path, Proof};
-use quorate_state::{KeyRange, Refusal, Tree};
+use quorate_state::{KeyRange, SessionRefusal, Tree};
 use world::Cluster;
 use world::certificates::{digest, request_body};
 
@@ -70,7 +70,7 @@ variants! {
         EpochProofs(_) => "links",
         Confirm(_) => "confirm",
         Ledger(..) => "ledger",
-        Grant(_) => "grant",
+        Credit(_) => "grant",
         CancelWatch(_) => "cancel-watch",
         Marker(..) => "marker",
     }
@@ -115,7 +115,7 @@ variants! {
         Executed(_) => "executed",
         Refused(_) => "refused",
     }
-    name_of_refusal, REFUSAL, Refusal, "refusal": {
+    name_of_refusal, REFUSAL, SessionRefusal, "refusal": {
         Unlisted => "unlisted",
         TooMuchKept { .. } => "too-much-kept",
         Expired => "expired",
@@ -216,18 +216,18 @@ impl Samples {
         cluster.new_view_with(2, changes, &[(9, self.batch().digest())])
     }
 
-    pub(crate) fn refusals(&self) -> Vec<Refusal> {
+    pub(crate) fn refusals(&self) -> Vec<SessionRefusal> {
         vec![
-            Refusal::Unlisted,
-            Refusal::TooMuchKept { bytes: 5 << 20, limit: 4 << 20 },
-            Refusal::Expired,
+            SessionRefusal::Unlisted,
+            SessionRefusal::TooMuchKept { bytes: 5 << 20, limit: 4 << 20 },
+            SessionRefusal::Expired,
         ]
     }
 
     pub(crate) fn outcomes(&self) -> Vec<ReplyOutcome> {
         vec![
             ReplyOutcome::Executed(Blob::from("done")),
-            ReplyOutcome::Refused(Refusal::TooMuchKept { bytes: 5 << 20, limit: 4 << 20 }),
+            ReplyOutcome::Refused(SessionRefusal::TooMuchKept { bytes: 5 << 20, limit: 4 << 20 }),
         ]
     }
 
@@ -359,7 +359,7 @@ impl Samples {
                 Nonce(8),
                 LedgerQuery::Batches { epoch: Epoch(1), after: Seq(9), certified: Seq(8) },
             ),
-            ClientMessage::Grant(Grant {
+            ClientMessage::Credit(WatchCredit {
                 stream: StreamId { watch: RequestNumber(5), restarts: 1 },
                 topic: Topic {
                     keys: KeyRange::prefix(b"k"),
@@ -394,7 +394,7 @@ impl Samples {
                 changed: Seq(4),
             },
             ToClient::NotReady(RequestNumber(3)),
-            ToClient::Refused(Epoch::FIRST, RequestNumber(9), Refusal::Unlisted),
+            ToClient::Refused(Epoch::FIRST, RequestNumber(9), SessionRefusal::Unlisted),
             ToClient::Session {
                 epoch: Epoch(0),
                 nonce: Nonce(5),

@@ -10,7 +10,7 @@ use quorate_driver::{
     Disk, EventLoop, Host, LoopProgress, Platform, QueueLimits, Server, Sleep, Stage,
 };
 use quorate_kv::KeyValue;
-use quorate_link::{Outbox, Room};
+use quorate_link::{Capacity, Outbox};
 use quorate_message::{EpochProof, VerifiedGenesis, Verifier};
 use quorate_replica::{
     ArchiveRead, Compaction, DeferredAnswer, DiskContents, Durable, Now, Record, Remote, Replica,
@@ -87,7 +87,7 @@ impl Node {
         );
         let peers = replica_ids().filter(|peer| *peer != id);
         let to_peers =
-            BTreeMap::from_iter(peers.map(|peer| (peer, Arc::new(Outbox::new(Room::PEER)))));
+            BTreeMap::from_iter(peers.map(|peer| (peer, Arc::new(Outbox::new(Capacity::PEER)))));
         server.outboxes().set_peers(to_peers.clone());
         // The client stays connected.
         let to_client =

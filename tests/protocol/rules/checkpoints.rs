@@ -2,7 +2,7 @@
 
 use quorate_core::types::{Digest, ReplicaId, Seq, Span, Timestamp};
 use quorate_message::{
-    Batch, BatchItem, Evidence, Fetch, Parameters, PeerMessage, Reject, StatusMessage, Verified,
+    Batch, BatchItem, DropReason, Evidence, Fetch, Parameters, PeerMessage, StatusMessage, Verified,
 };
 use quorate_replica::{Notice, Record, ReplicaSettings, ViewChangeReason};
 use world::parameters;
@@ -57,7 +57,7 @@ fn checkpoints_are_taken_at_multiples_of_interval() {
     let numbers: Vec<u64> = out.checkpoints().iter().map(|vote| vote.seq.0).collect();
     assert_eq!(numbers, [8, 16, 24]);
     let vote = PeerMessage::Checkpoint(solo.checkpoint(2, 12, Digest::of(b"")));
-    assert_eq!(solo.verify(vote), Some(Reject::OutOfRange));
+    assert_eq!(solo.verify(vote), Some(DropReason::OutOfRange));
 }
 
 /// CP-2.
@@ -74,7 +74,7 @@ fn checkpoint_is_stable_only_with_quorum_of_votes() {
         }
         assert_eq!(solo.stable(), 0);
         let again = solo.checkpoint_from(others[0], 8, digest);
-        assert_eq!(again.reject(), Some(Reject::Duplicate));
+        assert_eq!(again.reject(), Some(DropReason::Duplicate));
         assert_eq!(solo.stable(), 0);
         solo.checkpoint_from(others[needed - 1], 8, digest);
         assert_eq!(solo.stable(), 8, "{replicas}");
@@ -160,9 +160,9 @@ fn rejects_checkpoints_outside_window() {
     let mut solo = Solo::new(1);
     solo.advance_to(8);
     let digest = Digest::of(b"");
-    assert_eq!(solo.checkpoint_from(2, 8, digest).reject(), Some(Reject::BelowWindow));
+    assert_eq!(solo.checkpoint_from(2, 8, digest).reject(), Some(DropReason::BelowWindow));
     assert_eq!(solo.checkpoint_from(2, 40, digest).reject(), None);
-    assert_eq!(solo.checkpoint_from(2, 48, digest).reject(), Some(Reject::AboveWindow));
+    assert_eq!(solo.checkpoint_from(2, 48, digest).reject(), Some(DropReason::AboveWindow));
 }
 
 /// CP-2.
@@ -413,7 +413,7 @@ fn stable_checkpoint_is_sent_on_request() {
         1
     );
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Stable(Seq(8))));
-    assert_eq!(out.reject(), Some(Reject::NotHere));
+    assert_eq!(out.reject(), Some(DropReason::NotHere));
 }
 
 /// A replica with a slow disk: a state is saved only when the test says so.

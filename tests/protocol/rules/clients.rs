@@ -3,9 +3,9 @@
 use quorate_core::types::{ClientId, Epoch, RequestNumber, Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{KeyValue, KvResult};
-use quorate_message::{BatchItem, Parameters, PeerMessage, Reject, ReplyOutcome, ToClient};
+use quorate_message::{BatchItem, DropReason, Parameters, PeerMessage, ReplyOutcome, ToClient};
 use quorate_replica::ReplicaSettings;
-use quorate_state::{ClientRecord, Refusal, State};
+use quorate_state::{ClientRecord, SessionRefusal, State};
 use std::sync::Arc;
 use world::parameters;
 use world::solo::{Behind, Out, SESSION, Solo, get, put};
@@ -18,7 +18,7 @@ fn stored_reply_is_sent_for_repeated_request() {
     let batch = solo.batch_of(&[&request]);
     let first = solo.decide(0, 1, &batch).replies();
     let out = solo.submit(&request);
-    assert_eq!(out.reject(), Some(Reject::Acknowledged));
+    assert_eq!(out.reject(), Some(DropReason::Acknowledged));
     assert_eq!(out.replies(), first);
     assert_eq!(solo.replica().memory_usage().waiting, 0);
     assert!(out.relays().is_empty());
@@ -46,7 +46,7 @@ fn rejects_request_beyond_the_window_above_its_acknowledged_number() {
     let solo = Solo::new(1);
     let window = solo.genesis.parameters.client_window;
     let verify = |first| solo.verify(PeerMessage::Relay(solo.request(0, first, 7, &[b"a", b"b"])));
-    assert_eq!((verify(window + 6), verify(window + 7)), (None, Some(Reject::OutOfRange)));
+    assert_eq!((verify(window + 6), verify(window + 7)), (None, Some(DropReason::OutOfRange)));
 }
 
 /// CL-12: a batch that this replica has only committed may add the client.
@@ -56,7 +56,7 @@ fn refusal_of_unlisted_key_waits_for_committed_batches() {
     let batch = solo.batch(9);
     solo.prepare_batch(0, 9, &batch);
     assert_eq!(solo.submit(&solo.write(3, 1)).to_clients(), []);
-    let refused = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted);
+    let refused = ToClient::Refused(Epoch::FIRST, RequestNumber(1), SessionRefusal::Unlisted);
     assert!(solo.decide(0, 9, &batch).to_clients().contains(&(ClientId(3), refused)));
 }
 
@@ -67,7 +67,7 @@ fn request_stops_waiting_when_its_number_is_executed() {
     let first = solo.request(0, 1, 0, &[&put("a", "one")]);
     let second = solo.request(0, 1, 0, &[&put("a", "other")]);
     solo.submit(&first);
-    assert_eq!(solo.submit(&second).reject(), Some(Reject::Duplicate));
+    assert_eq!(solo.submit(&second).reject(), Some(DropReason::Duplicate));
     assert_eq!(solo.replica().memory_usage().waiting, 1);
     let batch = solo.batch_of(&[&second]);
     solo.decide(0, 1, &batch);
@@ -144,7 +144,7 @@ fn operations_of_one_request_execute_in_order_and_together() {
 fn rejects_request_that_acknowledges_itself() {
     let solo = Solo::new(1);
     let request = solo.request(0, 3, 3, &[&put("a", "b")]);
-    assert_eq!(solo.verify(PeerMessage::Relay(request)), Some(Reject::OutOfRange));
+    assert_eq!(solo.verify(PeerMessage::Relay(request)), Some(DropReason::OutOfRange));
     let request = solo.request(0, 3, 2, &[&put("a", "b")]);
     assert_eq!(solo.verify(PeerMessage::Relay(request)), None);
 }
@@ -224,7 +224,10 @@ fn request_of_unlisted_client_is_refused_with_reason() {
     let out = solo.submit(&request);
     assert_eq!(
         out.to_clients(),
-        [(ClientId(3), ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted))]
+        [(
+            ClientId(3),
+            ToClient::Refused(Epoch::FIRST, RequestNumber(1), SessionRefusal::Unlisted)
+        )]
     );
     assert_eq!(solo.replica().memory_usage().waiting, waiting);
 }
@@ -234,7 +237,7 @@ fn request_of_unlisted_client_is_refused_with_reason() {
 fn rejects_request_numbers_near_integer_limit() {
     let solo = Solo::new(1);
     let request = solo.request(0, u64::MAX, 0, &[&put("a", "b"), &put("a", "c")]);
-    assert_eq!(solo.verify(PeerMessage::Relay(request)), Some(Reject::OutOfRange));
+    assert_eq!(solo.verify(PeerMessage::Relay(request)), Some(DropReason::OutOfRange));
 }
 
 /// CL-1, CP-3: the results are part of the fetched state.

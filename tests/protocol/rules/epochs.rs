@@ -8,8 +8,8 @@ use quorate_core::types::{Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp}
 use quorate_core::wire::{Blob, List};
 use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
 use quorate_message::{
-    Batch, BatchItem, ClientMessage, EpochProof, Fetch, NextKey, Parameters, PeerMessage, Reject,
-    Signed, SignedVote, ToClient, VerifiedPeerMessage,
+    Batch, BatchItem, ClientMessage, DropReason, EpochProof, Fetch, NextKey, Parameters,
+    PeerMessage, Signed, SignedVote, ToClient, VerifiedPeerMessage,
 };
 use quorate_replica::{
     Durable, Effects, Input, Notice, Participation, Record, ReplicaSettings, To, ViewChangeReason,
@@ -30,12 +30,12 @@ fn votes_of_former_epoch_are_rejected() {
     solo.answer_start();
     let batch = solo.batch(41);
     let vote = PeerMessage::Commit(former.commit(0, 0, 41, batch.digest()));
-    assert_eq!(solo.verify(vote.clone()), Some(Reject::BadSignature));
+    assert_eq!(solo.verify(vote.clone()), Some(DropReason::BadSignature));
     let (epoch, message) =
         solo.verifier.peer_frame(&vote.to_frame(Epoch(0))).expect("an old message is no fault");
     assert!(matches!(message, VerifiedPeerMessage::OtherEpoch));
     let input = Input::Peer { from: ReplicaId(0), epoch, message: Box::new(message) };
-    assert_eq!(solo.input(input).reject(), Some(Reject::OtherEpoch));
+    assert_eq!(solo.input(input).reject(), Some(DropReason::OtherEpoch));
     assert_eq!(solo.commit_from(0, 0, 41, batch.digest()).reject(), None);
 }
 
@@ -69,7 +69,7 @@ fn quick_epoch_proof_does_not_displace_a_longer_chain() {
         let (epoch, message) = verified.expect("one proof is new");
         solo.input(Input::Peer { from: R1, epoch, message: Box::new(message) });
         assert_eq!(solo.replica().epoch().number(), Epoch(2));
-        assert_eq!(solo.verifier.peer_frame(&chain).err(), Some(Reject::OtherEpoch));
+        assert_eq!(solo.verifier.peer_frame(&chain).err(), Some(DropReason::OtherEpoch));
     }
 }
 
@@ -142,7 +142,7 @@ fn backup_forwards_next_key_and_waits_for_it() {
     let out = solo.peer(3, PeerMessage::NextKey(next.clone()));
     let mut out = solo.fetch_offers(out);
     let again = solo.peer(2, PeerMessage::NextKey(next.clone()));
-    assert_eq!((out.reject(), again.reject()), (None, Some(Reject::Duplicate)));
+    assert_eq!((out.reject(), again.reject()), (None, Some(DropReason::Duplicate)));
     out.extend(solo.pass(Span::seconds(2)));
     let is_forwarded = |(to, message): &(To, &PeerMessage)| {
         *to == To::Peer(R0) && **message == PeerMessage::NextKey(next.clone())
@@ -172,7 +172,7 @@ fn replayed_next_key_has_no_effect() {
     solo.advance_to(40);
     assert_eq!(solo.epoch.voting_key(R3).expect("listed"), second.body.key);
     let refused = solo.verify(PeerMessage::NextKey(second));
-    assert_eq!(refused, Some(Reject::BadSignature), "it is signed for the previous epoch");
+    assert_eq!(refused, Some(DropReason::BadSignature), "it is signed for the previous epoch");
 }
 
 /// EP-3.
@@ -266,7 +266,7 @@ fn no_number_above_end_of_epoch_is_accepted() {
     let last = solo.batch(40);
     let above = solo.batch(41);
     assert_eq!(solo.propose(0, 40, &last).reject(), None);
-    let too_high = Some(Reject::AboveWindow);
+    let too_high = Some(DropReason::AboveWindow);
     assert_eq!(solo.propose(0, 41, &above).reject(), too_high);
     assert_eq!(solo.commit_from(1, 0, 41, above.digest()).reject(), too_high);
     assert_eq!(solo.decide(0, 41, &above).reject(), too_high);
@@ -675,7 +675,7 @@ fn replica_with_state_of_later_epoch_than_its_log_halts() {
     let _ = end_epoch(&mut solo);
     solo.answer_start();
     solo.advance_to(56);
-    solo.input(Input::Stops);
+    solo.input(Input::Shutdown);
     solo.disk.log = old_log;
     let _ = solo.start();
     assert_eq!((solo.epoch.number(), solo.executed()), (Epoch::FIRST, 56));
@@ -692,7 +692,7 @@ fn message_of_earlier_epoch_is_answered_with_epoch_proofs_once() {
         solo.input(Input::Peer { from, epoch, message: Box::new(VerifiedPeerMessage::OtherEpoch) })
     };
     let out = hear();
-    assert_eq!(out.reject(), Some(Reject::OtherEpoch));
+    assert_eq!(out.reject(), Some(DropReason::OtherEpoch));
     assert!(matches!(out.peers()[..], [(To::Peer(R2), PeerMessage::EpochProofs(_))]));
     assert!(hear().peers().is_empty());
 }
@@ -708,7 +708,7 @@ fn client_gets_epoch_proofs_and_receipt_of_present_epoch() {
     assert_eq!(epoch_proofs.len(), 1);
     assert_eq!(
         solo.client(0, ClientMessage::EpochProofs(Epoch(1))).reject(),
-        Some(Reject::NotHere)
+        Some(DropReason::NotHere)
     );
     let request = solo.request(1, 1, 0, &[&put("a", "b")]);
     let batch = solo.batch_of(&[&request]);
@@ -892,7 +892,7 @@ fn begins_next_epoch(log: &[Record]) -> bool {
     matches!(log[..], [Record::Epoch(Epoch(1), _)])
 }
 
-const WRONG: Option<Reject> = Some(Reject::WrongNextKey);
+const WRONG: Option<DropReason> = Some(DropReason::WrongNextKey);
 
 /// Replica 3 loses its disk, and the epoch ends.
 fn end_epoch(solo: &mut Solo) -> Out {

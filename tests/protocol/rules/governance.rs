@@ -11,8 +11,8 @@ use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
 use quorate_kv::KvOperation;
 use quorate_message::{
     AdminRequest, AdminVerdict, Batch, BatchItem, Change, ChangeProposal, ClientChange, Command,
-    CommandRefusal, FutureTime, Parameters, PartyKeys, PartyRequest, ProposalId, ProposalStatus,
-    Reject, ReplicaRef, Response, Staleness, Subject, TimerReport,
+    CommandRefusal, DropReason, FutureTime, Parameters, PartyKeys, PartyRequest, ProposalId,
+    ProposalStatus, ReplicaRef, Response, Staleness, Subject, TimerReport,
 };
 use quorate_replica::Notice;
 use quorate_state::{ClientRefusal, KeyRange, Owner, Policy, PolicyRefusal, Right, Rights};
@@ -375,7 +375,7 @@ fn published_request_cannot_be_used_for_another_name_or_owner() {
     let proposal = write(&mut solo, "dune", vec![add]);
     let command = signed(&solo, &proposal, AdminVerdict::Approve, &[&admin_key("dune")]);
     let request = solo.request(1, 1, 0, &[&command.to_operation()]);
-    assert_eq!(solo.verifier.verify(request).err(), Some(Reject::BadSignature));
+    assert_eq!(solo.verifier.verify(request).err(), Some(DropReason::BadSignature));
 }
 
 /// GV-2
@@ -391,8 +391,8 @@ fn proposal_changes_the_rights_of_many_clients_but_makes_few_other_changes() {
         solo.verifier.verify(request).err()
     };
     assert_eq!(judge(16, 4), None);
-    assert_eq!(judge(17, 0), Some(Reject::TooLarge));
-    assert_eq!(judge(0, 5), Some(Reject::TooLarge));
+    assert_eq!(judge(17, 0), Some(DropReason::TooLarge));
+    assert_eq!(judge(0, 5), Some(DropReason::TooLarge));
 }
 
 /// Rights without their policy would let one party write alone.

@@ -14,7 +14,7 @@ fn restarts_during_view_change_keep_the_prepared_batch() {
     interrupt_view_change(1, |world| world.restart(R1));
     interrupt_view_change(1, |world| world.ids().for_each(|id| world.restart(id)));
     interrupt_view_change(1, |world| {
-        world.input(R2, Input::Stops);
+        world.input(R2, Input::Shutdown);
         world.restart(R2);
     });
 }

@@ -2,7 +2,7 @@
 
 use quorate_core::types::Digest;
 use quorate_core::wire;
-use quorate_message::{Parameters, Reject};
+use quorate_message::{DropReason, Parameters};
 use world::{Cluster, parameters};
 
 const LATER: u16 = 5;
@@ -15,7 +15,7 @@ fn record(cluster: &Cluster, start: u64, parameters: Parameters, further: &[u8])
     [&wire::encode(&next), further].concat()
 }
 
-fn follow(cluster: &Cluster, record: &[u8], start: u64) -> Result<Cluster, Reject> {
+fn follow(cluster: &Cluster, record: &[u8], start: u64) -> Result<Cluster, DropReason> {
     let chain = cluster.verifier.chain(vec![cluster.proof_of_record(record, start)])?;
     Ok(cluster.in_epoch(&chain[0].epoch))
 }
@@ -24,7 +24,7 @@ fn follow(cluster: &Cluster, record: &[u8], start: u64) -> Result<Cluster, Rejec
 fn only_a_later_version_may_have_further_fields_and_other_limits() {
     let cluster = Cluster::new(4, 1, parameters());
     for (window, further) in [(32, &b"further"[..]), (8_192, b"")] {
-        for (protocol_version, reject) in [(3, Some(Reject::BadEpochProof)), (LATER, None)] {
+        for (protocol_version, reject) in [(3, Some(DropReason::BadEpochProof)), (LATER, None)] {
             let next = Parameters { protocol_version, window, ..parameters() };
             assert_eq!(follow(&cluster, &record(&cluster, 40, next, further), 40).err(), reject);
         }
@@ -48,5 +48,5 @@ fn chain_goes_on_from_the_hash_of_all_bytes_received() {
     // Signatures for other further fields are of another epoch.
     let other = follow(&first, &record(&first, 40, later, b"other"), 40).expect("a signed proof");
     let forged = second.verifier.chain(vec![other.proof_of_record(&third, 77)]);
-    assert_eq!(forged.err(), Some(Reject::BadSignature));
+    assert_eq!(forged.err(), Some(DropReason::BadSignature));
 }

@@ -1,7 +1,7 @@
 //! Limits: rule LI-1.
 
 use quorate_core::types::{Digest, ReplicaId, View};
-use quorate_message::{Batch, Evidence, NewView, NextKey, Parameters, PeerMessage, Reject};
+use quorate_message::{Batch, DropReason, Evidence, NewView, NextKey, Parameters, PeerMessage};
 use quorate_replica::{Record, ReplicaSettings};
 use world::solo::{Solo, put};
 use world::{R0, World, client_key, parameters};
@@ -39,7 +39,7 @@ fn memory_for_votes_is_limited_by_window_and_replicas() {
 #[test]
 fn third_conflicting_vote_of_one_replica_is_dropped() {
     let mut solo = Solo::new(3);
-    for (index, expected) in [(0u8, None), (1, None), (2, Some(Reject::Duplicate))] {
+    for (index, expected) in [(0u8, None), (1, None), (2, Some(DropReason::Duplicate))] {
         let out = solo.commit_from(1, 0, 1, Digest::of(&[index]));
         assert_eq!(out.reject(), expected);
     }
@@ -67,7 +67,7 @@ fn evidence_from_peer_is_kept_but_not_forwarded() {
     assert_eq!((out.reject(), out.evidence().len()), (None, 0));
     assert_eq!(solo.replica().evidence().len(), 1);
     let out = solo.peer(2, PeerMessage::Evidence(evidence));
-    assert_eq!(out.reject(), Some(Reject::Duplicate));
+    assert_eq!(out.reject(), Some(DropReason::Duplicate));
 }
 
 /// The replica keeps one record for each faulty replica and kind of message, and no record that
@@ -80,12 +80,12 @@ fn evidence_records_are_limited_in_number_and_size() {
     for seq in 1..=3 {
         let commit = |content: &[u8]| solo.commit(1, 0, seq, Digest::of(content));
         let evidence = Evidence::Commit(commit(b"one"), commit(b"other"));
-        let expected = (seq > 1).then_some(Reject::Duplicate);
+        let expected = (seq > 1).then_some(DropReason::Duplicate);
         assert_eq!(receive(&mut solo, evidence), expected);
         assert_eq!(solo.replica().evidence().len(), 1);
     }
     let large = conflicting_new_views(&solo, 40_000);
-    assert_eq!(receive(&mut solo, large), Some(Reject::Duplicate));
+    assert_eq!(receive(&mut solo, large), Some(DropReason::Duplicate));
     assert_eq!(solo.replica().evidence().len(), 1);
     let small = conflicting_new_views(&solo, 2);
     assert_eq!(receive(&mut solo, small), None);

@@ -12,7 +12,7 @@ use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
 use quorate_message::bodies::Confirmation;
 use quorate_message::stream::{Page, StreamId};
 use quorate_message::{
-    ActiveEpoch, Change, ClientMessage, Command, Configuration, EpochProof, Parameters, Reject,
+    ActiveEpoch, Change, ClientMessage, Command, Configuration, DropReason, EpochProof, Parameters,
     ReplicaRef, Reply, ReplyOutcome, ToClient,
 };
 use quorate_session as client;
@@ -105,7 +105,7 @@ fn confirm(session: &mut Session<Ed25519>, cluster: &Cluster, now: Instant, by: 
     report_born(session, cluster, now);
 }
 
-/// All members answer the latest query for `born`, which is one of the first.
+/// All members answer the latest query for `valid_from`, which is one of the first.
 fn report_born(session: &mut Session<Ed25519>, cluster: &Cluster, now: Instant) {
     let epoch = cluster.epoch.number();
     let executed = Seq(0);
@@ -212,7 +212,7 @@ fn client_believes_only_members_that_confirm_their_epoch() {
     let now = Instant(1);
     session.submit(now, vec![Blob::from("a")]).expect("accepted");
     confirm(&mut session, &cluster, now, &[0, 1]);
-    assert_eq!(session.take_outgoing(), [], "the responses for `born` do not count");
+    assert_eq!(session.take_outgoing(), [], "the responses for `valid_from` do not count");
     confirm(&mut session, &cluster, now.plus(Span::seconds(1)), &[2]);
     assert!(matches!(session.take_outgoing()[..], [(_, ClientMessage::Request(_))]));
     let later = now.plus(Span::seconds(61));
@@ -324,25 +324,25 @@ fn request_has_one_command_with_valid_and_distinct_votes() {
         verdict(&[command])
     };
     assert_eq!(changed(|_| {}), None);
-    assert_eq!(verdict(&[Command::Overview, Command::Overview]), Some(Reject::TooLarge));
+    assert_eq!(verdict(&[Command::Overview, Command::Overview]), Some(DropReason::TooLarge));
     assert_eq!(
         changed(|command| command.votes = vec![command.votes[0]; 2].into()),
-        Some(Reject::Malformed)
+        Some(DropReason::Malformed)
     );
-    assert_eq!(changed(|command| command.votes.0[0].admin = 1), Some(Reject::Malformed));
-    assert_eq!(changed(|command| command.proposal.id.serial = 2), Some(Reject::BadSignature));
+    assert_eq!(changed(|command| command.votes.0[0].admin = 1), Some(DropReason::Malformed));
+    assert_eq!(changed(|command| command.proposal.id.serial = 2), Some(DropReason::BadSignature));
     assert_eq!(
         changed(|command| command.votes.0[0].verdict = quorate_message::AdminVerdict::Withdraw),
-        Some(Reject::BadSignature)
+        Some(DropReason::BadSignature)
     );
     assert_eq!(
         changed(|command| command.proposal.changes = vec![Change::SetNeeded(1); 5].into()),
-        Some(Reject::TooLarge)
+        Some(DropReason::TooLarge)
     );
     let huge = changed(|command| {
         command.proposal.changes.0[0] = Change::Move(replica(3), vec![0; 50_000].into())
     });
-    assert_eq!(huge, Some(Reject::TooLarge));
+    assert_eq!(huge, Some(DropReason::TooLarge));
 }
 
 /// EP-7: five members have a quorum of four, and four members have one of three.

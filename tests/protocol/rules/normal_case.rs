@@ -3,7 +3,8 @@
 use quorate_core::types::{ReplicaId, RequestNumber, Seq, Span, Timestamp, View};
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Author, Batch, BatchItem, Evidence, Fetch, Parameters, PeerMessage, PrePrepare, Reject, Signed,
+    Author, Batch, BatchItem, DropReason, Evidence, Fetch, Parameters, PeerMessage, PrePrepare,
+    Signed,
 };
 use quorate_replica::{Record, ReplicaSettings, To};
 use world::cluster::Cluster;
@@ -260,12 +261,15 @@ fn rejects_proposal_not_signed_by_primary() {
     let proposal = solo.sign(body);
     assert_eq!(
         solo.verify(PeerMessage::Propose(proposal, Some(batch.clone()))),
-        Some(Reject::WrongRole)
+        Some(DropReason::WrongRole)
     );
     let forged =
         PrePrepare { view: View(0), seq: Seq(1), digest: batch.digest(), by: ReplicaId(0) };
     let forged = solo.sign_as(Author::Replica(ReplicaId(2)), forged);
-    assert_eq!(solo.verify(PeerMessage::Propose(forged, Some(batch))), Some(Reject::BadSignature));
+    assert_eq!(
+        solo.verify(PeerMessage::Propose(forged, Some(batch))),
+        Some(DropReason::BadSignature)
+    );
 }
 
 /// NC-4.
@@ -273,9 +277,9 @@ fn rejects_proposal_not_signed_by_primary() {
 fn rejects_proposal_for_other_view() {
     let mut solo = Solo::new(2);
     let batch = solo.batch(1);
-    assert_eq!(solo.propose(1, 1, &batch).reject(), Some(Reject::FutureView));
+    assert_eq!(solo.propose(1, 1, &batch).reject(), Some(DropReason::FutureView));
     solo.enter(1, Vec::new());
-    assert_eq!(solo.propose(0, 1, &batch).reject(), Some(Reject::OldView));
+    assert_eq!(solo.propose(0, 1, &batch).reject(), Some(DropReason::OldView));
     assert!(has_prepared(&solo.propose(1, 1, &batch)));
 }
 
@@ -287,7 +291,7 @@ fn two_proposals_for_one_number_are_evidence() {
     let second = solo.batch(2);
     solo.propose(0, 1, &first);
     let out = solo.propose(0, 1, &second);
-    assert_eq!(out.reject(), Some(Reject::Conflict));
+    assert_eq!(out.reject(), Some(DropReason::Conflict));
     assert!(out.prepares().is_empty());
     assert!(matches!(out.evidence()[..], [Evidence::PrePrepare(..)]));
     assert!(out.records.iter().any(|record| matches!(record, Record::Evidence(_))));
@@ -301,7 +305,7 @@ fn two_proposals_for_one_number_are_evidence() {
 fn second_proposal_is_evidence_though_first_was_not_accepted() {
     let mut solo = Solo::new(1);
     let bad_time = Batch::new(Timestamp(9), vec![BatchItem::Request(solo.write(0, 1))]);
-    assert_eq!(solo.propose(0, 1, &bad_time).reject(), Some(Reject::BadTime));
+    assert_eq!(solo.propose(0, 1, &bad_time).reject(), Some(DropReason::BadTime));
     let again = solo.propose(0, 1, &bad_time);
     assert!(again.evidence().is_empty(), "a repeated pre-prepare is no evidence");
     let other = solo.batch(2);
@@ -315,7 +319,7 @@ fn repeated_proposal_is_rejected_as_duplicate() {
     let batch = solo.batch(1);
     solo.propose(0, 1, &batch);
     let out = solo.propose(0, 1, &batch);
-    assert_eq!(out.reject(), Some(Reject::Duplicate));
+    assert_eq!(out.reject(), Some(DropReason::Duplicate));
     assert!(out.prepares().is_empty());
 }
 
@@ -328,9 +332,9 @@ fn rejects_proposal_whose_batch_has_another_digest() {
     let proposal = solo.pre_prepare(0, 1, batch.digest());
     assert_eq!(
         solo.verify(PeerMessage::Propose(proposal.clone(), Some(other))),
-        Some(Reject::WrongDigest)
+        Some(DropReason::WrongDigest)
     );
-    assert_eq!(solo.verify(PeerMessage::Propose(proposal, None)), Some(Reject::WrongDigest));
+    assert_eq!(solo.verify(PeerMessage::Propose(proposal, None)), Some(DropReason::WrongDigest));
 }
 
 /// NC-5: no repeated request, no forged request, and at most `batch_items` requests.
@@ -344,10 +348,10 @@ fn rejects_invalid_batches() {
     let stolen = Signed { body: solo.write(2, 1).body, signature: good.signature };
     let three = [solo.write(1, 2), solo.write(1, 3), solo.write(1, 4)];
     let bad = [
-        (solo.batch_of(&[&good, &good]), Reject::RepeatedItem),
-        (solo.batch_of(&[&good, &forged]), Reject::ForgedRequest),
-        (solo.batch_of(&[&good, &stolen]), Reject::ForgedRequest),
-        (solo.batch_of(&[&good, &three[0], &three[1], &three[2]]), Reject::TooLarge),
+        (solo.batch_of(&[&good, &good]), DropReason::RepeatedItem),
+        (solo.batch_of(&[&good, &forged]), DropReason::ForgedRequest),
+        (solo.batch_of(&[&good, &stolen]), DropReason::ForgedRequest),
+        (solo.batch_of(&[&good, &three[0], &three[1], &three[2]]), DropReason::TooLarge),
     ];
     for (seq, (batch, cause)) in (1..).zip(&bad) {
         let out = solo.propose(0, seq, batch);
@@ -427,8 +431,8 @@ fn rejects_batch_with_time_beyond_tolerance() {
     assert!(has_prepared(&solo.propose(0, 2, &late)));
     let early = at(&solo, oldest - 1, 3);
     let late = at(&solo, wall + tolerance + 1, 4);
-    assert_eq!(solo.propose(0, 3, &early).reject(), Some(Reject::BadTime));
-    assert_eq!(solo.propose(0, 4, &late).reject(), Some(Reject::BadTime));
+    assert_eq!(solo.propose(0, 3, &early).reject(), Some(DropReason::BadTime));
+    assert_eq!(solo.propose(0, 4, &late).reject(), Some(DropReason::BadTime));
 }
 
 /// NC-6: with `n = 7`, three other replicas must have accepted the batch. The pre-prepare counts
@@ -437,7 +441,7 @@ fn rejects_batch_with_time_beyond_tolerance() {
 fn accepts_bad_time_if_weak_quorum_accepted_batch() {
     let mut solo = Solo::of(7, 1);
     let batch = Batch::new(Timestamp(9), vec![BatchItem::Request(solo.write(0, 1))]);
-    assert_eq!(solo.propose(0, 1, &batch).reject(), Some(Reject::BadTime));
+    assert_eq!(solo.propose(0, 1, &batch).reject(), Some(DropReason::BadTime));
     let out = solo.prepare_from(2, 0, 1, batch.digest());
     assert!(out.prepares().is_empty(), "two of three");
     let other = solo.batch(5).digest();
@@ -455,7 +459,7 @@ fn empty_batches_are_accepted_at_limited_rate() {
         let batch = Batch::new(Timestamp(solo.wall().0 + seq), Vec::new());
         match solo.propose(0, seq, &batch).reject() {
             None => accepted += 1,
-            Some(Reject::EmptyBatchTooSoon) => refused += 1,
+            Some(DropReason::EmptyBatchTooSoon) => refused += 1,
             other => panic!("{other:?}"),
         }
     }
@@ -471,7 +475,7 @@ fn rejects_null_batch_outside_new_view() {
     let mut solo = Solo::new(1);
     let proposal = solo.pre_prepare(0, 1, NULL);
     let out = solo.peer(0, PeerMessage::Propose(proposal, None));
-    assert_eq!(out.reject(), Some(Reject::NotChosen));
+    assert_eq!(out.reject(), Some(DropReason::NotChosen));
     assert!(out.prepares().is_empty());
 }
 

@@ -3,7 +3,7 @@
 use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, Span, View};
 use quorate_core::wire::{Blob, List};
 use quorate_kv::{Action, KvOperation, Range};
-use quorate_message::{ClientMessage, PeerMessage, Reject, StartAnswer, ToClient};
+use quorate_message::{ClientMessage, DropReason, PeerMessage, StartAnswer, ToClient};
 use quorate_replica::{Participation, ReplicaSettings};
 use quorate_state::KeyRange;
 use world::parameters;
@@ -343,7 +343,7 @@ fn answer(solo: &mut Solo, operation: &[u8]) -> (Blob, Seq) {
 /// Whether the replica refuses a quorum read, because it may answer none yet.
 fn is_not_ready(solo: &mut Solo) -> bool {
     let out = read(solo, &get("a"));
-    out.reject() == Some(Reject::NotReady)
+    out.reject() == Some(DropReason::NotReady)
         && out.to_clients() == [(ClientId(0), ToClient::NotReady(RequestNumber(1)))]
 }
 

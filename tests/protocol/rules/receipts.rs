@@ -4,12 +4,12 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span};
 use quorate_core::wire::{self, Blob};
 use quorate_message::{
-    ClientMessage, PeerMessage, ReceiptBody, Reject, ReplyOutcome, Signed, ToClient,
+    ClientMessage, DropReason, PeerMessage, ReceiptBody, ReplyOutcome, Signed, ToClient,
 };
 use quorate_replica::ReplicaSettings;
 use quorate_session as client;
 use quorate_session::{Recipient, Session, Setup, TicketOutcome};
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 use std::sync::Arc;
 use world::solo::{Behind, Out, SESSION, Solo, put};
 use world::{World, client_key, parameters};
@@ -92,7 +92,7 @@ fn acknowledged_operation_has_no_receipt() {
     let mut solo = Solo::new(1);
     solo.decide_up_to(2);
     assert!(is_not_ready(&mut solo, 0, 1));
-    let expired = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Expired);
+    let expired = ToClient::Refused(Epoch::FIRST, RequestNumber(1), SessionRefusal::Expired);
     assert_eq!(ask(&mut solo, 0, 1).to_clients()[0].1, expired);
     assert_eq!(receipt_of(&mut solo, 0, 2).body.seq, Seq(2));
 }
@@ -232,7 +232,7 @@ fn receipt_of(solo: &mut Solo, client: u32, number: u64) -> Signed<ReceiptBody> 
 fn is_not_ready(solo: &mut Solo, client: u32, number: u64) -> bool {
     let out = ask(solo, client, number);
     let answer = (ClientId(client), ToClient::NotReady(RequestNumber(number)));
-    out.reject() == Some(Reject::NotReady) && out.to_clients().last() == Some(&answer)
+    out.reject() == Some(DropReason::NotReady) && out.to_clients().last() == Some(&answer)
 }
 
 /// One round trip of a client: the replicas get its messages, and it gets their answers.

@@ -2,7 +2,7 @@
 
 use quorate_core::types::{Digest, Epoch, Nonce, Seq, Span};
 use quorate_core::wire;
-use quorate_message::{ClientMessage, PeerMessage, Reject};
+use quorate_message::{ClientMessage, DropReason, PeerMessage};
 use quorate_replica::{Input, LostProofs, Notice, Participation, RawDisk, Record};
 use quorate_state::tree::{Entry, TreeValue};
 use quorate_state::{KeyRange, Tree};
@@ -64,7 +64,10 @@ fn replica_confirms_no_epoch_while_it_is_below_a_checkpoint_that_it_has_signed()
     let out = solo.restart();
     serve(&mut solo, 16, &stable, &out);
     assert_eq!(*solo.participation(), Participation::Voting);
-    assert_eq!(solo.client(0, ClientMessage::Confirm(Nonce(1))).reject(), Some(Reject::NotReady));
+    assert_eq!(
+        solo.client(0, ClientMessage::Confirm(Nonce(1))).reject(),
+        Some(DropReason::NotReady)
+    );
 
     solo.decide_up_to(24);
     assert_eq!(solo.client(0, ClientMessage::Confirm(Nonce(2))).reject(), None);

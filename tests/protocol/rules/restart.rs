@@ -1,7 +1,7 @@
 //! Restarts from the disk: rules ST-1 to ST-3.
 
 use quorate_core::types::{ReplicaId, Seq, Span, View};
-use quorate_message::{Fetch, PeerMessage, Reject};
+use quorate_message::{DropReason, Fetch, PeerMessage};
 use quorate_replica::{
     Durable, Effects, Input, Now, Participation, Record, StartError, VerifiedRecord,
     ViewChangeReason,
@@ -34,7 +34,7 @@ fn restarted_replica_does_not_contradict_its_prepare() {
     solo.propose(0, 1, &batch);
     let mut out = solo.restart();
     let refused = solo.propose(0, 1, &other);
-    assert_eq!(refused.reject(), Some(Reject::Conflict));
+    assert_eq!(refused.reject(), Some(DropReason::Conflict));
     out.extend(refused);
     out.extend(solo.prepare_from(2, 0, 1, other.digest()));
     out.extend(solo.prepare_from(3, 0, 1, other.digest()));
@@ -97,7 +97,7 @@ fn restarted_replica_is_in_same_view() {
     assert!(solo.replica().is_active());
     assert!(out.fetches().iter().any(|(_, fetch)| *fetch == Fetch::Batch(digest)));
     let other = solo.batch(5);
-    assert_eq!(solo.propose(1, 1, &other).reject(), Some(Reject::Conflict));
+    assert_eq!(solo.propose(1, 1, &other).reject(), Some(DropReason::Conflict));
 }
 
 /// LI-1: the log holds prepares of view 0, and a new-view of view 2.
@@ -269,7 +269,7 @@ fn rejects_damaged_log_record() {
     });
     let refused =
         VerifiedRecord::verify(&solo.verifier, damaged.expect("the log holds a prepare")).err();
-    assert_eq!(refused, Some(Reject::BadSignature));
+    assert_eq!(refused, Some(DropReason::BadSignature));
 }
 
 /// The state is empty or of another number.

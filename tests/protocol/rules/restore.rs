@@ -12,7 +12,7 @@ use quorate_ledger::{LedgerRecord, ReplayError};
 use quorate_message::batch::NULL;
 use quorate_message::origin::{ClientConflict, number_clients};
 use quorate_message::{
-    ActiveEpoch, Admins, Batch, BatchItem, EpochProof, Genesis, Origin, PeerMessage, Reject,
+    ActiveEpoch, Admins, Batch, BatchItem, DropReason, EpochProof, Genesis, Origin, PeerMessage,
 };
 use quorate_replica::{DiskContents, DiskSnapshot, Record};
 use quorate_state::{Base, ClientKeys, ClientRecord, Owner, RawService, Tree};
@@ -492,7 +492,7 @@ fn request_for_the_old_cluster_is_refused() {
     let fresh = new.write(1, 1);
     assert_eq!(stale.body, fresh.body);
     assert!(new.verifier.verify(fresh).is_ok());
-    assert_eq!(new.verifier.verify(stale).err(), Some(Reject::BadSignature));
+    assert_eq!(new.verifier.verify(stale).err(), Some(DropReason::BadSignature));
 }
 
 /// RS-2, RS-6

@@ -75,7 +75,7 @@ fn restart_that_computes_another_stable_state_saves_and_deletes_nothing() {
     solo.disk.log.push(other);
     let mut out = solo.start();
     out.extend(solo.answer_start());
-    out.extend(solo.input(Input::Stops));
+    out.extend(solo.input(Input::Shutdown));
     assert!(solo.replica().is_diverged());
     assert!(out.saves.is_empty() && out.compaction.is_none());
 }
@@ -137,7 +137,7 @@ fn stop_saves_the_stable_state() {
     let mut solo = Solo::new(1);
     solo.advance_to(16);
     solo.decide_up_to(24);
-    assert_eq!(saved(&solo.input(Input::Stops)), [16]);
+    assert_eq!(saved(&solo.input(Input::Shutdown)), [16]);
 }
 
 /// CP-8: a rescue can use only a state with a certificate.
@@ -163,7 +163,7 @@ fn last_state_of_an_epoch_is_saved_before_it_is_signed_and_stays() {
     assert_eq!(signed(&solo.write_states()), [40]);
 
     // To save the stable state now would delete the one that it has signed.
-    assert_eq!(saved(&solo.input(Input::Stops)), [0_u64; 0]);
+    assert_eq!(saved(&solo.input(Input::Shutdown)), [0_u64; 0]);
 }
 
 /// LG-1: by the time of the read, the log may have the next epoch's certificate for that number.

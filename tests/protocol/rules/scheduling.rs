@@ -329,11 +329,11 @@ fn world_with_guest(to: Rights) -> World {
 }
 
 /// The guest sends 5 MiB to all replicas, in sessions that are born at this number.
-fn flood(world: &mut World, born: Seq) {
+fn flood(world: &mut World, valid_from: Seq) {
     let operation = put("x", &"x".repeat(256 << 10));
     for process in 0..20 {
         let mut body = request(world, process, &[&operation]).body;
-        body.session.born = born;
+        body.session.valid_from = valid_from;
         world.submit_to_all(&world.sign(body));
     }
 }
@@ -346,9 +346,9 @@ fn ledger_bytes(world: &World) -> usize {
 #[test]
 fn rate_limits_what_a_client_adds_to_the_ledger() {
     let slow = Rights { keys: Default::default(), max_rate: Some(1), max_bytes: None };
-    for born in [Seq(1), Seq(u64::MAX)] {
+    for valid_from in [Seq(1), Seq(u64::MAX)] {
         let mut world = world_with_guest(slow.clone());
-        flood(&mut world, born);
+        flood(&mut world, valid_from);
         world.pass(Span::seconds(20));
         // 64 KiB for each second, one second in advance, and one request.
         assert!((20..=25).contains(&(ledger_bytes(&world) >> 16)), "{}", ledger_bytes(&world));
@@ -431,7 +431,7 @@ fn requests_that_expire_while_they_are_held_back_are_dropped() {
     flood(&mut world, Seq(1));
     for process in 0..20 {
         let mut body = request(&world, process, &[b""]).body;
-        body.session.born = Seq(2);
+        body.session.valid_from = Seq(2);
         world.submit(&world.sign(body), R0);
     }
     world.pass(Span::seconds(10));
@@ -464,7 +464,7 @@ fn faulty_primary_cannot_raise_a_debt_by_ordering_an_open_request_again_and_agai
     let change = set_rights(&solo, GUEST, Rights { max_rate: Some(1), ..Rights::default() });
     administer(&mut solo, change).expect("allowed");
     let mut body = puts(&solo, (GUEST, 0), 1, 1, 128 << 10).body;
-    body.session.born = Seq(u64::MAX);
+    body.session.valid_from = Seq(u64::MAX);
     let request = solo.sign(body);
     for _ in 0..10 {
         order(&mut solo, &request);

@@ -7,7 +7,7 @@ use quorate_message::{ClientMessage, Parameters, Request, Signed};
 use quorate_replica::ReplicaSettings;
 use quorate_session as client;
 use quorate_session::{ReadSource, Recipient, Session, Setup, TicketOutcome};
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 use std::sync::Arc;
 use world::solo::{Solo, get, put};
 use world::{Cluster, R0, R1, World, client_key, parameters};
@@ -27,7 +27,7 @@ fn evicted_process_continues_without_executing_its_operation_twice() {
     evicted.send(&mut world, request);
     world.deliver_all();
     sibling.put(&mut world, "new");
-    let unknown = TicketOutcome::Unknown { declined: Some(Refusal::Expired) };
+    let unknown = TicketOutcome::Unknown { declined: Some(SessionRefusal::Expired) };
     assert_eq!(evicted.outcome(&mut world), unknown);
     assert_eq!(evicted.read(&mut world), "new");
     evicted.put(&mut world, "next");
@@ -64,8 +64,8 @@ fn later_operation_fences_an_abandoned_one() {
     }
 }
 
-fn request(cluster: &Cluster, process: u128, born: u64) -> Signed<Request> {
-    let session = SessionId { process: ProcessId(process), born: Seq(born) };
+fn request(cluster: &Cluster, process: u128, valid_from: u64) -> Signed<Request> {
+    let session = SessionId { process: ProcessId(process), valid_from: Seq(valid_from) };
     cluster.sign(Request { session, ..cluster.write(0, 1).body })
 }
 

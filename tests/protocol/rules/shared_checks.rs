@@ -2,7 +2,7 @@
 //! of replica 1 to check a batch at once.
 
 use quorate_core::types::{Digest, Span};
-use quorate_message::{Batch, BatchItem, Reject};
+use quorate_message::{Batch, BatchItem, DropReason};
 use quorate_replica::{Record, ReplicaSettings};
 use world::parameters;
 use world::solo::{Out, Solo};
@@ -14,7 +14,7 @@ fn backup_checks_batch_at_once_in_its_turn() {
         let mut solo = solo(4, id);
         let bad = forged(&solo);
         let out = solo.propose(0, seq, &bad);
-        assert_eq!((out.reject(), prepared(&out)), (Some(Reject::ForgedRequest), 0));
+        assert_eq!((out.reject(), prepared(&out)), (Some(DropReason::ForgedRequest), 0));
         let batch = solo.batch(1);
         assert_eq!(prepared(&solo.propose(0, seq, &batch)), 1, "{id} at {seq}");
     }
@@ -85,7 +85,7 @@ fn forged_batch_is_rejected_by_check_after_timeout() {
     let batch = forged(&solo);
     solo.propose(0, 1, &batch);
     let out = solo.pass(checks_timeout());
-    assert_eq!((out.rejects(), prepared(&out)), (vec![Reject::ForgedRequest], 0));
+    assert_eq!((out.rejects(), prepared(&out)), (vec![DropReason::ForgedRequest], 0));
     let good = solo.batch(1);
     // Replica 2 has not voted in time, so this replica no longer waits for it.
     assert_eq!(prepared(&solo.propose(0, 1, &good)), 1);
@@ -125,7 +125,7 @@ fn batch_with_bad_time_waits_for_votes_after_timeout() {
     let batch = solo.batch(1);
     solo.wall_offset = 0;
     let out = solo.propose(0, 1, &batch);
-    assert_eq!((out.reject(), prepared(&out)), (Some(Reject::BadTime), 0));
+    assert_eq!((out.reject(), prepared(&out)), (Some(DropReason::BadTime), 0));
     let out = solo.pass(checks_timeout());
     assert_eq!((out.rejects(), prepared(&out)), (vec![], 0), "it does not check the signatures");
     assert_eq!(prepared(&solo.prepare_from(3, 0, 1, batch.digest())), 1);
@@ -185,7 +185,7 @@ fn unchecked_batch_stays_unchecked_after_restart() {
     assert_eq!(prepared(&solo.propose(0, 1, &batch)), 0);
     assert_eq!(prepared(&solo.prepare_from(2, 0, 1, batch.digest())), 0);
     let out = solo.pass(checks_timeout());
-    assert_eq!((out.reject(), prepared(&out)), (Some(Reject::ForgedRequest), 0));
+    assert_eq!((out.reject(), prepared(&out)), (Some(DropReason::ForgedRequest), 0));
 }
 
 /// OP-1: the replica reads its own prepare from its log.

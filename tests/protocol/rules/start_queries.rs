@@ -2,7 +2,7 @@
 
 use quorate_core::types::{Digest, Nonce, Seq, Span, View};
 use quorate_core::wire::List;
-use quorate_message::{PeerMessage, Reject, SignedVote, StartAnswer};
+use quorate_message::{DropReason, PeerMessage, SignedVote, StartAnswer};
 use quorate_replica::{Notice, Participation, ReplicaSettings};
 use world::solo::Solo;
 use world::{Disk, parameters};
@@ -64,7 +64,7 @@ fn start_answer_with_wrong_nonce_does_not_count() {
             held: List(Vec::new()),
         };
         let out = solo.peer(from, PeerMessage::StartAnswer(Box::new(answer)));
-        assert_eq!(out.reject(), Some(Reject::WrongNonce));
+        assert_eq!(out.reject(), Some(DropReason::WrongNonce));
     }
     assert!(matches!(solo.participation(), Participation::Starting { .. }));
 }

@@ -1,7 +1,7 @@
 //! Synchronisation of replicas that are behind: rules SY-1 to SY-4.
 
 use quorate_core::types::{Digest, ReplicaId, Seq, Span};
-use quorate_message::{Batch, Fetch, PeerMessage, Reject};
+use quorate_message::{Batch, DropReason, Fetch, PeerMessage};
 use quorate_replica::{Input, Notice, To};
 use quorate_state::tree::Path;
 use world::solo::{Behind, Out, Solo, parts_asked};
@@ -18,7 +18,7 @@ fn serves_decided_batches_with_commit_certificates() {
     });
     assert_eq!(served, [Seq(3), Seq(4), Seq(5)]);
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Decided(Seq(6))));
-    assert_eq!(out.reject(), Some(Reject::NotHere));
+    assert_eq!(out.reject(), Some(DropReason::NotHere));
 }
 
 /// SY-1: the peer gets the certificate of the stable checkpoint, and then parts of its state.
@@ -207,7 +207,7 @@ fn wrong_state_part_is_fetched_from_other_replica() {
     let (from, path) = behind.asked.remove(0);
     let wrong = behind.solo.replica().state().tree().part(&path, 1 << 10).expect("a root");
     let out = behind.solo.peer(from, PeerMessage::Part(Seq(40), path.clone(), wrong));
-    assert_eq!(out.reject(), Some(Reject::WrongPart));
+    assert_eq!(out.reject(), Some(DropReason::WrongPart));
     let again = parts_asked(&out);
     assert!(again.iter().any(|(to, asked)| *asked == path && *to != from), "{again:?}");
     behind.asked.extend(again);
@@ -223,12 +223,12 @@ fn rejects_unrequested_state_parts() {
     let PeerMessage::Part(_, path, part) = behind.part(&path) else { panic!("a part") };
     let other = behind.solo.others().into_iter().find(|id| *id != from).expect("two others");
     let hurried = PeerMessage::Part(Seq(40), path.clone(), part.clone());
-    assert_eq!(behind.solo.peer(other, hurried).reject(), Some(Reject::Unrequested));
+    assert_eq!(behind.solo.peer(other, hurried).reject(), Some(DropReason::Unrequested));
     let older = PeerMessage::Part(Seq(32), path.clone(), part.clone());
-    assert_eq!(behind.solo.peer(from, older).reject(), Some(Reject::Unrequested));
+    assert_eq!(behind.solo.peer(from, older).reject(), Some(DropReason::Unrequested));
     let right = PeerMessage::Part(Seq(40), path, part);
     assert_eq!(behind.solo.peer(from, right.clone()).reject(), None);
-    assert_eq!(behind.solo.peer(from, right).reject(), Some(Reject::Unrequested), "again");
+    assert_eq!(behind.solo.peer(from, right).reject(), Some(DropReason::Unrequested), "again");
 }
 
 /// SY-3: a slow peer can take as long as it likes, while little changes.
@@ -348,7 +348,7 @@ fn certificate_of_older_checkpoint_starts_no_state_transfer() {
     solo.advance_to(16);
     let old = solo.certified(8, Digest::of(b"old"));
     let out = solo.peer(2, PeerMessage::Stable(old));
-    assert_eq!(out.reject(), Some(Reject::OldCertificate));
+    assert_eq!(out.reject(), Some(DropReason::OldCertificate));
     assert!(!solo.replica().is_in_transfer());
     assert_eq!(solo.executed(), 16);
 }
@@ -504,9 +504,9 @@ fn fetched_state_replaces_only_unsaved_states() {
 fn rejects_decided_batches_outside_window() {
     let mut solo = Solo::new(1);
     let batch = solo.batch(1);
-    assert_eq!(solo.decide(0, 33, &batch).reject(), Some(Reject::AboveWindow));
+    assert_eq!(solo.decide(0, 33, &batch).reject(), Some(DropReason::AboveWindow));
     solo.decide(0, 1, &batch);
-    assert_eq!(solo.decide(0, 1, &batch).reject(), Some(Reject::Duplicate));
+    assert_eq!(solo.decide(0, 1, &batch).reject(), Some(DropReason::Duplicate));
 }
 
 /// VC-12: the new-view chose batches up to 36. This replica's window ended at 32 when it entered

@@ -61,7 +61,7 @@ fn tentative_reply_waits_for_the_commits_of_all_earlier_numbers() {
 
 /// TE-4: the others have decided another batch in a view that this replica has not heard of.
 #[test]
-fn shadow_is_dropped_if_another_batch_is_decided() {
+fn speculative_state_is_dropped_if_another_batch_is_decided() {
     let mut solo = distant();
     let writing =
         |solo: &Solo, value| solo.batch_of(&[&solo.request(1, 1, 0, &[&put("key", value)])]);
@@ -77,7 +77,7 @@ fn shadow_is_dropped_if_another_batch_is_decided() {
 
 /// TE-1, TE-4: commits of an earlier view do not count for the new one.
 #[test]
-fn new_view_begins_with_a_new_shadow() {
+fn new_view_begins_with_a_new_speculative_state() {
     let mut solo = distant();
     let lost = solo.batch(2);
     commit(&mut solo, 0, 2, &lost);

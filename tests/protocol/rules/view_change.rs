@@ -4,7 +4,7 @@ use quorate_core::types::{Digest, Nonce, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_core::wire::List;
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Batch, Evidence, Fetch, PeerMessage, PreparedCertificate, Reject, Signed, SignedVote,
+    Batch, DropReason, Evidence, Fetch, PeerMessage, PreparedCertificate, Signed, SignedVote,
     SlotStatus, StatusMessage, ViewChange,
 };
 use quorate_replica::{Notice, Record, ReplicaSettings, To, ViewChangeReason};
@@ -328,8 +328,8 @@ fn view_changes_of_one_backup_move_no_replica() {
 fn only_highest_view_change_of_each_sender_is_kept() {
     let mut solo = Solo::new(3);
     assert_eq!(solo.view_change_from(0, 1_000_000).reject(), None);
-    assert_eq!(solo.view_change_from(0, 2).reject(), Some(Reject::OldView));
-    assert_eq!(solo.view_change_from(0, 1_000_000).reject(), Some(Reject::Duplicate));
+    assert_eq!(solo.view_change_from(0, 2).reject(), Some(DropReason::OldView));
+    assert_eq!(solo.view_change_from(0, 1_000_000).reject(), Some(DropReason::Duplicate));
     assert_eq!(solo.view_change_from(1, 3).complaints(), [(3, ViewChangeReason::Joined)]);
 }
 
@@ -676,7 +676,7 @@ fn second_new_view_for_one_view_is_rejected_as_evidence() {
     solo.enter(1, Vec::new());
     let certificate = solo.prepared(0, 1, digest, &[1, 2]);
     let out = solo.enter(1, vec![certificate]);
-    assert_eq!(out.reject(), Some(Reject::OldView));
+    assert_eq!(out.reject(), Some(DropReason::OldView));
     assert!(matches!(out.evidence()[..], [Evidence::NewView(..)]));
     assert_eq!(solo.replica().memory_usage().slots, 0);
 }
@@ -707,7 +707,7 @@ fn primary_may_propose_only_above_the_checkpoint_of_its_new_view() {
         let new_view = solo.new_view(1, view_changes.into());
         solo.peer(1, PeerMessage::NewView(new_view));
         let batch = solo.batch(1);
-        let is_refused = solo.propose(1, seq, &batch).reject() == Some(Reject::NotChosen);
+        let is_refused = solo.propose(1, seq, &batch).reject() == Some(DropReason::NotChosen);
         assert_eq!(is_refused, seq <= 8, "number {seq}");
     }
 }
@@ -722,7 +722,7 @@ fn rejects_other_proposals_for_numbers_chosen_by_new_view() {
     let other = solo.batch(77);
     for seq in [9, 10] {
         let out = solo.propose(1, seq, &other);
-        assert_eq!(out.reject(), Some(Reject::Conflict), "{seq}");
+        assert_eq!(out.reject(), Some(DropReason::Conflict), "{seq}");
         assert!(out.prepares().is_empty());
     }
     assert_eq!(solo.propose(1, 11, &other).prepares().len(), 1);
@@ -850,7 +850,7 @@ fn new_view_is_sent_to_peer_in_earlier_view() {
     let mut fetch = || solo.peer(2, PeerMessage::Fetch(Fetch::NewView(View(1)))).new_views().len();
     assert_eq!([fetch(), fetch()], [1, 0], "the first copy may be on its way");
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::NewView(View(2))));
-    assert_eq!(out.reject(), Some(Reject::NotHere));
+    assert_eq!(out.reject(), Some(DropReason::NotHere));
 }
 
 /// VC-15.

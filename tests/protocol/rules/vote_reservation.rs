@@ -124,7 +124,7 @@ fn regular_stop_releases_reserved_range() {
     let mut primary = solo(0);
     let out = primary.submit(&primary.write(0, 1));
     sync_reservation(&mut primary, &out);
-    let out = primary.input(Input::Stops);
+    let out = primary.input(Input::Shutdown);
     assert_eq!(reservation(&out), Some((View(0), Seq(1))));
     let out = primary.restart();
     assert_eq!(out.complaints(), []);
@@ -133,7 +133,7 @@ fn regular_stop_releases_reserved_range() {
     let mut backup = solo(1);
     let (_, out) = propose(&mut backup, 1);
     sync_reservation(&mut backup, &out);
-    backup.input(Input::Stops);
+    backup.input(Input::Shutdown);
     backup.restart();
     assert_eq!(propose(&mut backup, 2).1.prepares().len(), 1);
 }

@@ -3,7 +3,9 @@
 use crate::commands::{administer, next_request, order, set_rights};
 use quorate_core::types::{Digest, RequestNumber, Span};
 use quorate_core::wire::List;
-use quorate_message::stream::{Grant, MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent};
+use quorate_message::stream::{
+    MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent, WatchCredit,
+};
 use quorate_message::{ClientMessage, PeerMessage, ToClient};
 use quorate_replica::Notice;
 use quorate_state::stream::{Position, Topic};
@@ -14,9 +16,9 @@ use world::solo::{Out, Solo, put};
 const WATCHER: u32 = 3;
 
 /// The first grant for a watch of a prefix, after revision 1.
-fn grant(prefix: &str) -> Grant {
+fn grant(prefix: &str) -> WatchCredit {
     let keys = KeyRange::prefix(prefix.as_bytes());
-    Grant {
+    WatchCredit {
         stream: StreamId { watch: RequestNumber(1), restarts: 1 },
         topic: Topic { keys, previous: List::default(), reports_revisions: false },
         from: Position::after(1),
@@ -32,8 +34,8 @@ fn pages(out: &Out) -> Vec<Page> {
 }
 
 /// Sends a grant, and returns the one page that answers it.
-fn send(solo: &mut Solo, grant: Grant) -> Page {
-    let pages = pages(&solo.client(WATCHER, ClientMessage::Grant(grant)));
+fn send(solo: &mut Solo, grant: WatchCredit) -> Page {
+    let pages = pages(&solo.client(WATCHER, ClientMessage::Credit(grant)));
     let [page] = pages.try_into().expect("one page");
     page
 }
@@ -56,7 +58,7 @@ fn streamed(solo: &mut Solo, key: &str) -> Vec<(u64, Vec<u64>, u64)> {
 #[test]
 fn client_gets_a_limited_number_of_pages_per_second_and_all_events() {
     let mut solo = Solo::new(1);
-    let nth = |watch| Grant {
+    let nth = |watch| WatchCredit {
         stream: StreamId { watch: RequestNumber(watch), restarts: 1 },
         ..grant("a")
     };
@@ -80,7 +82,8 @@ fn stream_sends_each_event_once_without_further_grants() {
     assert_eq!(streamed(&mut solo, "b"), []);
     assert_eq!(streamed(&mut solo, "a"), [(2, vec![4], 4)]);
     assert_eq!(revisions(&send(&mut solo, grant("a"))), (4, vec![], 4), "the pages are late");
-    let restarted = Grant { stream: StreamId { restarts: 2, ..grant("a").stream }, ..grant("a") };
+    let restarted =
+        WatchCredit { stream: StreamId { restarts: 2, ..grant("a").stream }, ..grant("a") };
     assert_eq!(revisions(&send(&mut solo, restarted)), (1, vec![2, 4], 4));
 }
 
@@ -96,14 +99,14 @@ fn stream_reports_revisions_of_other_keys_if_the_watch_asks_for_that() {
 #[test]
 fn stream_without_credit_pauses_and_then_skips_what_the_client_has() {
     let mut solo = Solo::new(1);
-    let small = Grant { credit: 1, ..grant("a") };
+    let small = WatchCredit { credit: 1, ..grant("a") };
     assert_eq!(send(&mut solo, small.clone()).spent, 0);
     let [first] = &pages(&write(&mut solo, "a", ""))[..] else { panic!("one page") };
     for _ in 0..3 {
         assert_eq!(streamed(&mut solo, "a"), []);
     }
     assert_eq!(revisions(&send(&mut solo, small.clone())), (2, vec![], 2));
-    let renewed = Grant { spent: first.spent, from: Position::after(3), ..small };
+    let renewed = WatchCredit { spent: first.spent, from: Position::after(3), ..small };
     assert_eq!(revisions(&send(&mut solo, renewed)), (3, vec![4], 4));
 }
 
@@ -117,9 +120,9 @@ fn expensive_page_is_repeated_only_if_the_client_has_seen_that_it_is_lost() {
     assert_eq!(streamed(&mut solo, "a"), []);
     let answer = send(&mut solo, grant("a"));
     assert_eq!((revisions(&answer), answer.spent), ((1, vec![], 1), deferred.spent));
-    let again = send(&mut solo, Grant { spent: answer.spent, ..grant("a") });
+    let again = send(&mut solo, WatchCredit { spent: answer.spent, ..grant("a") });
     assert_eq!(revisions(&again), (1, vec![2, 3], 3));
-    let next = Grant { spent: again.spent, from: Position::after(3), ..grant("a") };
+    let next = WatchCredit { spent: again.spent, from: Position::after(3), ..grant("a") };
     assert_eq!(revisions(&send(&mut solo, next)), (3, vec![], 3));
     assert_eq!(streamed(&mut solo, "a"), [(3, vec![4], 4)]);
 }
@@ -127,8 +130,8 @@ fn expensive_page_is_repeated_only_if_the_client_has_seen_that_it_is_lost() {
 #[test]
 fn later_grant_makes_a_running_stream_a_carrier() {
     let mut solo = Solo::new(1);
-    send(&mut solo, Grant { is_carrier: false, ..grant("a") });
-    send(&mut solo, Grant { is_carrier: true, ..grant("a") });
+    send(&mut solo, WatchCredit { is_carrier: false, ..grant("a") });
+    send(&mut solo, WatchCredit { is_carrier: true, ..grant("a") });
 
     let sent = pages(&write(&mut solo, "a", &"x".repeat(300)));
 
@@ -142,7 +145,7 @@ fn only_carriers_send_large_events() {
     write(&mut solo, "a", &"x".repeat(300));
     let full = send(&mut solo, grant("a")).events;
     let stream = StreamId { watch: RequestNumber(2), restarts: 1 };
-    let other = send(&mut solo, Grant { stream, is_carrier: false, ..grant("a") }).events;
+    let other = send(&mut solo, WatchCredit { stream, is_carrier: false, ..grant("a") }).events;
     let StreamedEvent::Full(large) = &full[1].1 else { panic!("{full:?}") };
     let digest = StreamedEvent::Digest(Digest::of(large), large.len() as u32);
     assert_eq!(*other, [full[0].clone(), (3, digest)]);
@@ -166,7 +169,7 @@ fn diverged_replica_sends_no_pages() {
     solo.decide_up_to(8);
     let certificate = solo.certified(8, Digest::of(b"another state"));
     solo.peer(2, PeerMessage::Stable(certificate));
-    assert_eq!(pages(&solo.client(WATCHER, ClientMessage::Grant(grant("")))), []);
+    assert_eq!(pages(&solo.client(WATCHER, ClientMessage::Credit(grant("")))), []);
 }
 
 #[test]
@@ -196,7 +199,7 @@ fn streams_are_examined_only_when_their_keys_change() {
     for watch in (0..200).map(RequestNumber) {
         let stream = StreamId { watch, restarts: 1 };
         let from = Position::after(251);
-        send(&mut solo, Grant { stream, from, ..grant(&key) });
+        send(&mut solo, WatchCredit { stream, from, ..grant(&key) });
     }
     let mut examine = |key: &str| {
         // The grants have used up the client's share of the event loop.
@@ -221,8 +224,8 @@ fn watches_that_catch_up_leave_the_budget_for_requests_alone() {
     solo.decide(0, 1, &solo.batch_of(&[&solo.request(2, 1, 0, &operations)]));
     let mut inline = 0;
     for watch in (0..500).map(RequestNumber) {
-        let grant = Grant { stream: StreamId { watch, restarts: 1 }, ..grant("a") };
-        let out = solo.client(WATCHER, ClientMessage::Grant(grant));
+        let grant = WatchCredit { stream: StreamId { watch, restarts: 1 }, ..grant("a") };
+        let out = solo.client(WATCHER, ClientMessage::Credit(grant));
         assert!(!out.notices.iter().any(|notice| matches!(notice, Notice::Worked(..))));
         let [page] = &pages(&out)[..] else { panic!("one page") };
         assert_eq!(page.events.len(), 128);

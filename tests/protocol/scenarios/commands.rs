@@ -27,8 +27,8 @@ use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Author, Batch, BatchItem, Checkpoint, CheckpointCertificate, Evidence, Fetch, PeerMessage,
-    PrePrepare, Reject, Request, Signed, StatusMessage, ToClient, VerifiedClientMessage,
+    Author, Batch, BatchItem, Checkpoint, CheckpointCertificate, DropReason, Evidence, Fetch,
+    PeerMessage, PrePrepare, Request, Signed, StatusMessage, ToClient, VerifiedClientMessage,
     ViewChange,
 };
 use quorate_replica::{Notice, Replica, ReplicaSettings};
@@ -193,24 +193,24 @@ fn operation(words: &[String]) -> Vec<u8> {
 }
 
 /// Whether a refusal is normal: the message came late, twice, or unrequested.
-fn is_usual(reject: Reject) -> bool {
+fn is_usual(reject: DropReason) -> bool {
     matches!(
         reject,
-        Reject::Duplicate
-            | Reject::OldCertificate
-            | Reject::Acknowledged
-            | Reject::OldView
-            | Reject::FutureView
-            | Reject::ChangingViews
-            | Reject::BelowWindow
-            | Reject::NotHere
-            | Reject::WrongNonce
-            | Reject::Unrequested
-            | Reject::NotReady
-            | Reject::NotChosen
-            | Reject::OtherEpoch
-            | Reject::WrongNextKey
-            | Reject::WrongTimer
+        DropReason::Duplicate
+            | DropReason::OldCertificate
+            | DropReason::Acknowledged
+            | DropReason::OldView
+            | DropReason::FutureView
+            | DropReason::ChangingViews
+            | DropReason::BelowWindow
+            | DropReason::NotHere
+            | DropReason::WrongNonce
+            | DropReason::Unrequested
+            | DropReason::NotReady
+            | DropReason::NotChosen
+            | DropReason::OtherEpoch
+            | DropReason::WrongNextKey
+            | DropReason::WrongTimer
     )
 }
 
@@ -817,7 +817,7 @@ impl Scenario {
     }
 
     fn rejects(&mut self, id: ReplicaId) {
-        let mut counts: BTreeMap<Reject, u64> = BTreeMap::new();
+        let mut counts: BTreeMap<DropReason, u64> = BTreeMap::new();
         for notice in self.world().notices_of(id) {
             if let Notice::Rejected(_, reject) = notice {
                 *counts.entry(*reject).or_default() += 1;
@@ -832,7 +832,8 @@ impl Scenario {
         let Some(world) = &mut self.world else { return };
         let mut lines: Vec<(ReplicaId, String)> = Vec::new();
         let mut executed: BTreeMap<ReplicaId, Vec<u64>> = BTreeMap::new();
-        let mut refused: BTreeMap<(ReplicaId, Option<ReplicaId>, Reject), u64> = BTreeMap::new();
+        let mut refused: BTreeMap<(ReplicaId, Option<ReplicaId>, DropReason), u64> =
+            BTreeMap::new();
         for (id, notice) in &world.notices[self.reported..] {
             let id = *id;
             match notice {

@@ -16,7 +16,7 @@ pub use node::*;
 
 use quorate_core::types::{ClientId, Digest, Epoch, Instant, ReplicaId, Span, View};
 use quorate_message::{
-    Batch, ClientMessage, Parameters, PeerMessage, Reject, Request, Signed, ToClient,
+    Batch, ClientMessage, DropReason, Parameters, PeerMessage, Request, Signed, ToClient,
     VerifiedClientMessage,
 };
 use quorate_replica::{Input, Notice, Now, Outgoing, Participation, Replica, ReplicaSettings, To};
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    fn reject(&mut self, by: ReplicaId, from: Option<ReplicaId>, reject: Reject) {
+    fn reject(&mut self, by: ReplicaId, from: Option<ReplicaId>, reject: DropReason) {
         if self.node(by).replica.is_some() {
             self.notices.push((by, Notice::Rejected(from, reject)));
         }

@@ -5,10 +5,10 @@ pub use crate::{Out, SESSION, get, put};
 use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
-    Batch, BatchItem, Checkpoint, CheckpointCertificate, ClientMessage, Commit, Evidence, Fetch,
-    NewView, NextKey, Parameters, PeerMessage, Prepare, PreparedCertificate, Proposed, Reject,
-    Reply, Request, Signed, SignedVote, SlotStatus, StartAnswer, StatusMessage, ToClient, Verified,
-    VerifiedClientMessage, ViewChange,
+    Batch, BatchItem, Checkpoint, CheckpointCertificate, ClientMessage, Commit, DropReason,
+    Evidence, Fetch, NewView, NextKey, Parameters, PeerMessage, Prepare, PreparedCertificate,
+    Proposed, Reply, Request, Signed, SignedVote, SlotStatus, StartAnswer, StatusMessage, ToClient,
+    Verified, VerifiedClientMessage, ViewChange,
 };
 use quorate_replica::{
     Input, Notice, Outgoing, Participation, ReplicaSettings, To, ViewChangeReason,
@@ -151,7 +151,7 @@ impl Solo {
     }
 
     /// Why the verifier rejects a message, if it does.
-    pub fn verify(&self, message: PeerMessage) -> Option<Reject> {
+    pub fn verify(&self, message: PeerMessage) -> Option<DropReason> {
         self.verifier.peer_frame(&message.to_frame(self.epoch.number())).err()
     }
 
@@ -422,11 +422,11 @@ impl Solo {
 
 impl Out {
     /// Why the message was rejected, if it was.
-    pub fn reject(&self) -> Option<Reject> {
+    pub fn reject(&self) -> Option<DropReason> {
         self.rejects().first().copied()
     }
 
-    pub fn rejects(&self) -> Vec<Reject> {
+    pub fn rejects(&self) -> Vec<DropReason> {
         self.events(|notice| match notice {
             Notice::Rejected(_, reject) => Some(*reject),
             _ => None,

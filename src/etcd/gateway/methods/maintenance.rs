@@ -11,7 +11,7 @@ use crate::api::health::health_server::Health;
 use crate::convert::signed;
 use crate::server::ReachedAt;
 use crate::server::connection::Connection;
-use crate::server::denial::Denial;
+use crate::server::denial::AccessError;
 use crate::state_machine::health::{Condition, Size, stalls};
 use crate::state_machine::{Answer, Call};
 use crate::tasks::size;
@@ -191,7 +191,7 @@ impl Auth for Gateway {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let gateway = self.clone();
         let peer = caller.address;
-        let log = move |denial: &Denial| gateway.log_denial(peer, denial);
+        let log = move |denial: &AccessError| gateway.log_denial(peer, denial);
         let token = caller.log_in(&name, password, log).await.map_err(|denial| denial.status())?;
         let header = self.header(self.highest_revision());
         Ok(Response::new(pb::AuthenticateResponse { header, token }))

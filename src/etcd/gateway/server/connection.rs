@@ -1,7 +1,7 @@
 //! One connection, from its first byte until it is closed.
 
 use super::access::{Caller, Peer, Security, ServeError};
-use super::denial::Denial;
+use super::denial::AccessError;
 use super::http2;
 use super::socket::PrivateSocket;
 use crate::Gateway;
@@ -93,7 +93,7 @@ impl<'a> OpenConnection<'a> {
         OpenConnection { gateway, caller, has_ended: false }
     }
 
-    fn end(mut self, outcome: Result<(), Denial>) {
+    fn end(mut self, outcome: Result<(), AccessError>) {
         self.has_ended = true;
         if let Err(denial) = outcome {
             self.gateway.log_denial(self.caller.address, &denial);
@@ -106,8 +106,11 @@ impl Drop for OpenConnection<'_> {
         self.gateway.0.metrics.connections.dec();
         let read_limit = &self.caller.read_limit;
         if !self.has_ended && !read_limit.is_lifted() {
-            let denial =
-                if read_limit.is_used_up() { Denial::TooManyRequests } else { Denial::TooSlow };
+            let denial = if read_limit.is_used_up() {
+                AccessError::TooManyRequests
+            } else {
+                AccessError::TooSlow
+            };
             self.gateway.log_denial(self.caller.address, &denial);
         }
     }
@@ -186,7 +189,7 @@ impl Gateway {
         &self,
         stream: TcpStream,
         connection: &Arc<Connection>,
-    ) -> Result<(), Denial> {
+    ) -> Result<(), AccessError> {
         let caller = &connection.caller;
         let leave_at = Instant::now() + STAY_OF_STRANGERS;
         let mut first = [0];
@@ -194,10 +197,11 @@ impl Gateway {
         let Ok(1) = stream.peek(&mut first).await else { return Ok(()) };
         match (caller.needs_tls(), first == [TLS_HANDSHAKE]) {
             (false, false) => self.serve_http(stream, connection, leave_at).await,
-            (false, true) => Err(Denial::UnexpectedTls),
-            (true, false) => Err(Denial::MissingTls),
+            (false, true) => Err(AccessError::UnexpectedTls),
+            (true, false) => Err(AccessError::MissingTls),
             (true, true) => {
-                let mut stream = caller.accept_tls(stream).await.map_err(Denial::of_handshake)?;
+                let mut stream =
+                    caller.accept_tls(stream).await.map_err(AccessError::of_handshake)?;
                 stream.charge_to(self.account_of(caller));
                 self.serve_http(stream, connection, leave_at).await
             }
@@ -211,7 +215,7 @@ impl Gateway {
         let address = caller.address;
         let stranger = caller.read_limit.stranger().clone();
         Account::new(move || {
-            gateway.log_denial(address, &Denial::Flood);
+            gateway.log_denial(address, &AccessError::Flood);
             // Each connection begins with a fresh reserve of work that it may waste. We charge that
             // reserve to a trusted caller, who could otherwise renew it by reconnecting.
             if stranger.is_trusted() {
@@ -225,13 +229,13 @@ impl Gateway {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         connection: &Arc<Connection>,
         leave_at: Instant,
-    ) -> Result<(), Denial> {
+    ) -> Result<(), AccessError> {
         let caller = &connection.caller;
         caller.on_connected();
 
         let gateway = self.clone();
         let peer = caller.address;
-        let on_reset = move |code| gateway.log_denial(peer, &Denial::StreamReset(code));
+        let on_reset = move |code| gateway.log_denial(peer, &AccessError::StreamReset(code));
         let stream =
             TokioIo::new(http2::Inspected::new(stream, Arc::clone(&caller.read_limit), on_reset));
 
@@ -286,12 +290,12 @@ fn protocols() -> auto::Builder<TokioExecutor> {
 
 /// Returns an error if we closed the connection because the client sent invalid HTTP. A connection
 /// that was idle, or that the client or the network ended, is not the client's fault.
-fn blame(error: &(dyn Error + 'static)) -> Result<(), Denial> {
+fn blame(error: &(dyn Error + 'static)) -> Result<(), AccessError> {
     let of_http = error.downcast_ref::<hyper::Error>();
     let of_http2 = error.source().and_then(|source| source.downcast_ref::<h2::Error>());
     match (of_http, of_http2) {
-        (_, Some(error)) if error.is_library() => Err(Denial::Http(error.to_string())),
-        (Some(error), _) if error.is_parse() => Err(Denial::Http(error.to_string())),
+        (_, Some(error)) if error.is_library() => Err(AccessError::Http(error.to_string())),
+        (Some(error), _) if error.is_parse() => Err(AccessError::Http(error.to_string())),
         _ => {
             tracing::debug!(%error, "a connection failed");
             Ok(())

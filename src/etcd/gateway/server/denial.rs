@@ -12,7 +12,7 @@ use std::io;
 use tonic::Status;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Denial {
+pub(crate) enum AccessError {
     #[error("the client speaks TLS, but the gateway does not: use http://, or pass --tls-cert")]
     UnexpectedTls,
     #[error("the client does not speak TLS: use https://, and give it the gateway's CA")]
@@ -112,76 +112,80 @@ pub(crate) enum Denial {
     Unsupported { path: String, advice: &'static str },
 }
 
-impl Denial {
-    pub(crate) fn of_handshake(error: io::Error) -> Denial {
+impl AccessError {
+    pub(crate) fn of_handshake(error: io::Error) -> AccessError {
         use AlertDescription::{BadCertificate, CertificateExpired, CertificateUnknown, UnknownCA};
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(rustls::Error::NoCertificatesPresented) => Denial::NoCertificate,
-            Some(rustls::Error::InvalidCertificate(problem)) => Denial::of_certificate(problem),
+            Some(rustls::Error::NoCertificatesPresented) => AccessError::NoCertificate,
+            Some(rustls::Error::InvalidCertificate(problem)) => {
+                AccessError::of_certificate(problem)
+            }
             Some(rustls::Error::AlertReceived(
                 alert @ (BadCertificate | CertificateExpired | CertificateUnknown | UnknownCA),
-            )) => Denial::Distrusted(*alert),
-            Some(_) => Denial::Handshake(error),
-            None if FloodError::is_cause_of(&error) => Denial::Flood,
-            None => Denial::HungUp,
+            )) => AccessError::Distrusted(*alert),
+            Some(_) => AccessError::Handshake(error),
+            None if FloodError::is_cause_of(&error) => AccessError::Flood,
+            None => AccessError::HungUp,
         }
     }
 
-    fn of_certificate(problem: &CertificateError) -> Denial {
+    fn of_certificate(problem: &CertificateError) -> AccessError {
         match problem {
-            CertificateError::Revoked => Denial::CertificateRevoked,
+            CertificateError::Revoked => AccessError::CertificateRevoked,
             CertificateError::Other(other) if other.0.is::<ComplexChainError>() => {
-                Denial::ComplexChain
+                AccessError::ComplexChain
             }
             // rustls has no variant for this, and passes on the error of its parser.
             CertificateError::Other(other) if other.to_string() == "UnsupportedCertVersion" => {
-                Denial::CertificateVersion
+                AccessError::CertificateVersion
             }
-            _ => Denial::InvalidCertificate(problem.clone()),
+            _ => AccessError::InvalidCertificate(problem.clone()),
         }
     }
 
     /// The name in logs and metrics.
     fn cause(&self) -> &'static str {
         match self {
-            Denial::UnexpectedTls => "unexpected_tls",
-            Denial::MissingTls => "missing_tls",
-            Denial::NoCertificate => "no_certificate",
-            Denial::CertificateVersion => "certificate_version",
-            Denial::CertificateRevoked => "certificate_revoked",
-            Denial::ComplexChain => "complex_chain",
-            Denial::InvalidCertificate(_) => "invalid_certificate",
-            Denial::Distrusted(_) => "distrusted",
-            Denial::Handshake(_) => "handshake",
-            Denial::HungUp => "hung_up",
-            Denial::Flood => "flood",
-            Denial::TooManyLogins(_) => "too_many_logins",
-            Denial::Call(_) => "call",
-            Denial::NotFound(_) => "not_found",
-            Denial::CertificateWithdrawn => "certificate_withdrawn",
-            Denial::NoToken => "no_token",
-            Denial::InvalidToken => "invalid_token",
-            Denial::WrongPassword(_) => "wrong_password",
-            Denial::UnknownUser => "unknown_user",
-            Denial::NoUsers => "no_users",
-            Denial::UserChanged => "user_changed",
-            Denial::TooSlow => "too_slow",
-            Denial::TooManyRequests => "too_many_requests",
-            Denial::Http(_) => "http",
-            Denial::StreamReset(_) => "stream_reset",
-            Denial::Request(_) => "request",
-            Denial::Unsupported { .. } => "unsupported",
+            AccessError::UnexpectedTls => "unexpected_tls",
+            AccessError::MissingTls => "missing_tls",
+            AccessError::NoCertificate => "no_certificate",
+            AccessError::CertificateVersion => "certificate_version",
+            AccessError::CertificateRevoked => "certificate_revoked",
+            AccessError::ComplexChain => "complex_chain",
+            AccessError::InvalidCertificate(_) => "invalid_certificate",
+            AccessError::Distrusted(_) => "distrusted",
+            AccessError::Handshake(_) => "handshake",
+            AccessError::HungUp => "hung_up",
+            AccessError::Flood => "flood",
+            AccessError::TooManyLogins(_) => "too_many_logins",
+            AccessError::Call(_) => "call",
+            AccessError::NotFound(_) => "not_found",
+            AccessError::CertificateWithdrawn => "certificate_withdrawn",
+            AccessError::NoToken => "no_token",
+            AccessError::InvalidToken => "invalid_token",
+            AccessError::WrongPassword(_) => "wrong_password",
+            AccessError::UnknownUser => "unknown_user",
+            AccessError::NoUsers => "no_users",
+            AccessError::UserChanged => "user_changed",
+            AccessError::TooSlow => "too_slow",
+            AccessError::TooManyRequests => "too_many_requests",
+            AccessError::Http(_) => "http",
+            AccessError::StreamReset(_) => "stream_reset",
+            AccessError::Request(_) => "request",
+            AccessError::Unsupported { .. } => "unsupported",
         }
     }
 
     /// What the caller is told. These are etcd's errors, after which its clients log in again.
     pub(crate) fn status(&self) -> Status {
         match self {
-            Denial::NoToken => errors::user_empty(),
-            Denial::InvalidToken => errors::invalid_token(),
-            Denial::WrongPassword(_) | Denial::UnknownUser => errors::authentication_failed(),
-            Denial::NoUsers => errors::auth_not_enabled(),
-            Denial::Unsupported { advice, .. } => {
+            AccessError::NoToken => errors::user_empty(),
+            AccessError::InvalidToken => errors::invalid_token(),
+            AccessError::WrongPassword(_) | AccessError::UnknownUser => {
+                errors::authentication_failed()
+            }
+            AccessError::NoUsers => errors::auth_not_enabled(),
+            AccessError::Unsupported { advice, .. } => {
                 Status::unimplemented(format!("not supported by this Quorate gateway; {advice}"))
             }
             // The log's messages are not for strangers: they tell which names exist.
@@ -192,10 +196,10 @@ impl Denial {
 
 impl Gateway {
     /// Counts a denial, and logs at most one line a second for each cause.
-    pub(crate) fn log_denial(&self, peer: Peer, denial: &Denial) {
+    pub(crate) fn log_denial(&self, peer: Peer, denial: &AccessError) {
         let cause = denial.cause();
         // Anybody may read the metrics, so they must not tell which names exist.
-        let is_login = matches!(denial, Denial::WrongPassword(_) | Denial::UnknownUser);
+        let is_login = matches!(denial, AccessError::WrongPassword(_) | AccessError::UnknownUser);
         self.0.metrics.count_denial(if is_login { "login" } else { cause });
         if let Some(suppressed) = self.0.denials.count(cause) {
             tracing::warn!(cause, %peer, suppressed, "refused: {denial}");

@@ -26,7 +26,7 @@ use crate::state_machine::access::is_open_method;
 use crate::{Gateway, api};
 use access::Caller;
 use connection::{Connection, Endpoint};
-use denial::Denial;
+use denial::AccessError;
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use http_body_util::BodyExt;
@@ -116,7 +116,7 @@ impl Gateway {
                 Err(denial) => self.deny(caller, interface, &request, &denial),
             },
             Err(Misdirected { status, why }) => {
-                self.log_denial(caller.address, &Denial::Request(why));
+                self.log_denial(caller.address, &AccessError::Request(why));
                 plain_text(status, format!("{why}\n"))
             }
         };
@@ -153,7 +153,10 @@ impl Gateway {
             && interface != Interface::Records
             && grpc_path(interface, &uri).is_none();
         if is_unknown_path {
-            self.log_denial(connection.caller.address, &Denial::NotFound(shortened(uri.path())));
+            self.log_denial(
+                connection.caller.address,
+                &AccessError::NotFound(shortened(uri.path())),
+            );
         }
         announce_closing(&connection.caller, version, &mut response);
         response
@@ -191,7 +194,7 @@ impl Gateway {
         caller: &Caller,
         interface: Interface,
         request: &Request<Incoming>,
-        denial: &Denial,
+        denial: &AccessError,
     ) -> Response<Body> {
         self.log_denial(caller.address, denial);
         let status = denial.status();
@@ -277,7 +280,7 @@ impl Gateway {
         }
         // The generated servers give no reason for a method that they lack.
         match denial {
-            Denial::Unsupported { .. } => denial.status().into_http(),
+            AccessError::Unsupported { .. } => denial.status().into_http(),
             _ => answer,
         }
     }
@@ -308,7 +311,11 @@ fn grpc_path(interface: Interface, uri: &Uri) -> Option<&str> {
     }
 }
 
-fn admit(caller: &Caller, interface: Interface, request: &Request<Incoming>) -> Result<(), Denial> {
+fn admit(
+    caller: &Caller,
+    interface: Interface,
+    request: &Request<Incoming>,
+) -> Result<(), AccessError> {
     let Err(denial) = caller.check_token(request.headers()) else { return Ok(()) };
     let is_open = interface == Interface::Pages
         || grpc_path(interface, request.uri()).is_some_and(is_open_method);
@@ -334,15 +341,15 @@ fn announce_closing(caller: &Caller, version: Version, response: &mut Response<B
 }
 
 /// Why the generated servers have not passed a call on to its method, if that is so.
-fn denial_in(answer: &HeaderMap, path: &str) -> Option<Denial> {
+fn denial_in(answer: &HeaderMap, path: &str) -> Option<AccessError> {
     let status = Status::from_header_map(answer)?;
     match status.code() {
         Code::Unimplemented if status.message().is_empty() => Some(unsupported(path)),
         Code::Unimplemented if answer.contains_key("grpc-accept-encoding") => {
-            Some(Denial::Call(shortened(status.message())))
+            Some(AccessError::Call(shortened(status.message())))
         }
         Code::OutOfRange if !status.message().starts_with("etcdserver:") => {
-            Some(Denial::Call(shortened(status.message())))
+            Some(AccessError::Call(shortened(status.message())))
         }
         _ => None,
     }
@@ -379,7 +386,7 @@ fn require_grpc(request: &Request<Incoming>) -> Result<(), Misdirected> {
 }
 
 /// Names the alternative to a method that the gateway lacks.
-fn unsupported(path: &str) -> Denial {
+fn unsupported(path: &str) -> AccessError {
     let advice = match path.trim_start_matches("/etcdserverpb.").split_once('/') {
         Some(("Auth", _)) => "for passwords, use 'quorate user'; for rights, use 'quorate client'",
         Some(("Cluster", _)) => "to change the replicas, use 'quorate member'",
@@ -390,7 +397,7 @@ fn unsupported(path: &str) -> Denial {
         Some((_, "MoveLeader")) => "the primary hands over by itself, also when it is stopped",
         _ => "docs/reference/etcd.md lists the supported methods",
     };
-    Denial::Unsupported { path: shortened(path), advice }
+    AccessError::Unsupported { path: shortened(path), advice }
 }
 
 pub(super) fn plain_text(status: StatusCode, text: String) -> Response<Body> {

@@ -66,18 +66,18 @@ pub enum SocketError {
 /// A listening socket. Dropping it removes its file.
 pub struct PrivateSocket {
     pub(super) listener: UnixListener,
-    pub(super) claim: Claim,
+    pub(super) claim: PathLock,
 }
 
 /// The sole right to a path. The system ends it with the process, even after SIGKILL.
-pub(super) struct Claim {
+pub(super) struct PathLock {
     path: PathBuf,
     /// The lock file is never removed. Otherwise one gateway could hold the lock on the removed
     /// file while another locks a new file with the same name.
     lock: File,
 }
 
-impl Drop for Claim {
+impl Drop for PathLock {
     fn drop(&mut self) {
         // If the directory was replaced, the path may be another gateway's by now.
         let id = |file: io::Result<Metadata>| file.ok().map(|file| (file.dev(), file.ino()));
@@ -178,7 +178,7 @@ fn require_private_way(directory: &Path, socket: &Path) -> Result<(), SocketErro
 
 /// Frees the path, unless somebody listens there. Without the lock, two gateways that start together
 /// could both find a dead socket, and the second would remove the new one of the first.
-async fn claim(path: &Path) -> Result<Claim, SocketError> {
+async fn claim(path: &Path) -> Result<PathLock, SocketError> {
     if fs::symlink_metadata(path).is_ok_and(|entry| !entry.file_type().is_socket()) {
         return Err(SocketError::NoSocket(path.to_owned()));
     }
@@ -203,7 +203,7 @@ async fn claim(path: &Path) -> Result<Claim, SocketError> {
         Ok(_) | Err(ErrorKind::WouldBlock) => return Err(in_use()),
         Err(kind) => return Err(failure(kind.into())),
     }
-    Ok(Claim { path: path.to_owned(), lock })
+    Ok(PathLock { path: path.to_owned(), lock })
 }
 
 /// `tests/external/etcd/socket.sh` has the tests with other users and real clients.

@@ -10,7 +10,7 @@ use quorate_client::internal::QueueEntry;
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOperation, KvOutcome, LeaseId, MAX_PAGE_BYTES, Range};
-use quorate_session::lease::Place;
+use quorate_session::lease::QueuePosition;
 use quorate_session::mirror::RevisionCheck;
 use quorate_state::KeyRange;
 use tonic::Status;
@@ -143,7 +143,7 @@ pub(crate) enum Reply {
     Changes(Vec<Change>, u64),
     Previous(Option<KeyValue>),
     Entered(QueueEntry),
-    Placed(Place),
+    Placed(QueuePosition),
     Reached(u64),
     Probed {
         is_executed: bool,

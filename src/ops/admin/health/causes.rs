@@ -20,7 +20,7 @@ const NEARLY_FULL_PERCENT: u128 = 90;
 
 /// What a replica can report about somebody else.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Claim {
+pub enum Allegation {
     Flood,
     CutLink,
     SharedKey,
@@ -74,7 +74,7 @@ pub enum HealthCause {
     /// `W` replicas report a flood of TLS records or connections.
     Flood { from: FloodSender },
     /// So few replicas report this that all of them may be lying. So it does not say about whom.
-    Unconfirmed { claim: Claim, reported_by: BTreeSet<ReplicaId> },
+    Unconfirmed { claim: Allegation, reported_by: BTreeSet<ReplicaId> },
     /// The replicas that respond form groups without connections between them.
     Partition(Vec<BTreeSet<ReplicaId>>),
     /// Pairs of running replicas of which neither confirms their link.
@@ -119,14 +119,12 @@ impl HealthCause {
             HealthCause::Split { .. } => "split",
             HealthCause::DifferentStates => "different_states",
             HealthCause::Side(_) => "side",
-            HealthCause::Flood { .. } | HealthCause::Unconfirmed { claim: Claim::Flood, .. } => {
-                "flood"
-            }
-            HealthCause::Unconfirmed { claim: Claim::SharedKey, .. } => "shared_key",
+            HealthCause::Flood { .. }
+            | HealthCause::Unconfirmed { claim: Allegation::Flood, .. } => "flood",
+            HealthCause::Unconfirmed { claim: Allegation::SharedKey, .. } => "shared_key",
             HealthCause::Partition(_) => "partition",
-            HealthCause::CutLinks(_) | HealthCause::Unconfirmed { claim: Claim::CutLink, .. } => {
-                "cut_links"
-            }
+            HealthCause::CutLinks(_)
+            | HealthCause::Unconfirmed { claim: Allegation::CutLink, .. } => "cut_links",
             HealthCause::SaturatedLinks { .. } => "saturated_links",
             HealthCause::SlowSyncs { .. } => "slow_syncs",
             HealthCause::DiskDamage { .. } => "disk_damage",
@@ -153,7 +151,7 @@ impl HealthCause {
                 | HealthCause::PastDiskDamage { .. }
                 | HealthCause::AgreedTimeSkew { do_replicas_agree: true, .. }
                 | HealthCause::Flood { from: FloodSender::Client(_) | FloodSender::Address(_) }
-                | HealthCause::Unconfirmed { claim: Claim::Flood, .. }
+                | HealthCause::Unconfirmed { claim: Allegation::Flood, .. }
         )
     }
 
@@ -176,13 +174,13 @@ impl HealthCause {
             HealthCause::Split { .. } | HealthCause::DifferentStates | HealthCause::Side(_) => {
                 Runbook::SplitCluster
             }
-            HealthCause::Flood { .. } | HealthCause::Unconfirmed { claim: Claim::Flood, .. } => {
-                Runbook::Flood
-            }
-            HealthCause::Unconfirmed { claim: Claim::SharedKey, .. } => {
+            HealthCause::Flood { .. }
+            | HealthCause::Unconfirmed { claim: Allegation::Flood, .. } => Runbook::Flood,
+            HealthCause::Unconfirmed { claim: Allegation::SharedKey, .. } => {
                 Runbook::ImpersonatedReplica
             }
-            HealthCause::CutLinks(_) | HealthCause::Unconfirmed { claim: Claim::CutLink, .. } => {
+            HealthCause::CutLinks(_)
+            | HealthCause::Unconfirmed { claim: Allegation::CutLink, .. } => {
                 Runbook::ReplicaNotReady
             }
             HealthCause::Partition(_) | HealthCause::Waiting(_) | HealthCause::NoProgress(_) => {
@@ -249,9 +247,9 @@ impl HealthCause {
                 "replica {} reports {}, which is not confirmed: its own /status has the details",
                 replicas.names(reported_by.iter().copied()),
                 match claim {
-                    Claim::Flood => "a flood of TLS records or connections",
-                    Claim::CutLink => "a cut link to a peer",
-                    Claim::SharedKey => "two processes with the TLS key of a peer",
+                    Allegation::Flood => "a flood of TLS records or connections",
+                    Allegation::CutLink => "a cut link to a peer",
+                    Allegation::SharedKey => "two processes with the TLS key of a peer",
                 }
             ),
             HealthCause::Partition(sides) => {

@@ -2,7 +2,7 @@
 //! it names that end only if that agrees, or if `W` replicas report the same.
 
 use super::startup::may_be_connecting;
-use super::{Claim, HealthCause, ReplicaProblem, Row};
+use super::{Allegation, HealthCause, ReplicaProblem, Row};
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::node_status::{FloodSender, NotReady};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ pub(super) fn find_causes(rows: &[Row], committee: Committee) -> Vec<HealthCause
     causes
 }
 
-fn unconfirmed(claim: Claim, reported_by: BTreeSet<ReplicaId>) -> Option<HealthCause> {
+fn unconfirmed(claim: Allegation, reported_by: BTreeSet<ReplicaId>) -> Option<HealthCause> {
     (!reported_by.is_empty()).then_some(HealthCause::Unconfirmed { claim, reported_by })
 }
 
@@ -48,7 +48,7 @@ fn find_floods(rows: &[Row], committee: Committee) -> Vec<HealthCause> {
             lone_reporters.extend(witnesses);
         }
     }
-    causes.extend(unconfirmed(Claim::Flood, lone_reporters));
+    causes.extend(unconfirmed(Allegation::Flood, lone_reporters));
     causes
 }
 
@@ -56,7 +56,7 @@ fn find_floods(rows: &[Row], committee: Committee) -> Vec<HealthCause> {
 fn find_unconfirmed_shared_keys(rows: &[Row], committee: Committee) -> Option<HealthCause> {
     let reports = rows.iter().map(|row| row.witnesses_of_shared_key(rows));
     let too_few = reports.filter(|witnesses| witnesses.len() < committee.weak_quorum());
-    unconfirmed(Claim::SharedKey, too_few.flatten().collect())
+    unconfirmed(Allegation::SharedKey, too_few.flatten().collect())
 }
 
 /// Whether only the network could explain that this replica lacks a connection.
@@ -117,5 +117,5 @@ fn find_cut_links(rows: &[Row], side: &BTreeSet<ReplicaId>) -> Vec<HealthCause> 
         }
     }
     let confirmed = (!links.is_empty()).then_some(HealthCause::CutLinks(links));
-    confirmed.into_iter().chain(unconfirmed(Claim::CutLink, lone_reporters)).collect()
+    confirmed.into_iter().chain(unconfirmed(Allegation::CutLink, lone_reporters)).collect()
 }

@@ -32,7 +32,7 @@ mod waits;
 
 pub use advice::Advice;
 pub use awaited::Awaited;
-pub use causes::{Claim, HealthCause, Space};
+pub use causes::{Allegation, HealthCause, Space};
 pub use observer::{Checkup, Observer, compare_answers, reports_evidence};
 pub use outdated::OutdatedClients;
 pub use problem::ReplicaProblem;

@@ -7,7 +7,7 @@ use quorate_core::crypto::Ed25519;
 use quorate_core::hex::unhex;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::{self, List, Malformed, Wire};
-use quorate_message::{CheckpointCertificate, EpochProof, Reject, Verifier};
+use quorate_message::{CheckpointCertificate, DropReason, EpochProof, Verifier};
 use quorate_net::node_status::{
     FloodSender, MAX_REPORTED_FLOODS, MAX_REQUEST_WAIT, NodeStatus, NotReady, PeerStatus,
     ReportedParticipation, highest_credible,
@@ -27,7 +27,7 @@ pub enum CertificateError {
     #[error("the certificate cannot be decoded: {0}")]
     Decode(#[from] Malformed),
     #[error("the certificate is invalid: {0:?}")]
-    Rejected(Reject),
+    Rejected(DropReason),
 }
 
 /// One replica in the report.
@@ -72,8 +72,8 @@ impl Row {
 
     /// Whether this client gets no connection to the replica, although `W` peers hear from it.
     pub(super) fn is_reached_only_by_peers(&self, rows: &[Row], committee: Committee) -> bool {
-        // A hung or faulty replica can keep its links alive without voting. So a peer whose requests
-        // are stuck is no witness, or an outage would pass for a problem of this client.
+        // A hung or faulty replica can keep its links alive without voting. So a peer whose
+        // requests are stuck is no witness, or an outage would pass for a problem of this client.
         let executes = |status: &NodeStatus| {
             Duration::from_millis(status.no_progress_ms) < MAX_REQUEST_WAIT / 2
         };

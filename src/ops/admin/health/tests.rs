@@ -279,7 +279,10 @@ fn false_report_harms_only_its_author() {
     let health = health([json!({}), json!({}), json!({}), lie]);
     assert_eq!((health.verdict, health.participating), (HealthVerdict::Degraded, 3));
     let reported_by = [ReplicaId(3)].into();
-    assert_eq!(health.causes, [HealthCause::Unconfirmed { claim: Claim::CutLink, reported_by }]);
+    assert_eq!(
+        health.causes,
+        [HealthCause::Unconfirmed { claim: Allegation::CutLink, reported_by }]
+    );
 }
 
 #[test]

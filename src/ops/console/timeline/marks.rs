@@ -2,7 +2,7 @@
 
 use super::lane_id;
 use quorate_core::types::{Epoch, ReplicaId};
-use quorate_diagram::{Mark, MarkKind};
+use quorate_diagram::{Annotation, MarkKind};
 use quorate_net::trace::{Counterpart, TraceEvent, TraceStep};
 
 /// A mark that has no id yet.
@@ -12,13 +12,13 @@ pub(super) fn on_lane(
     epoch: Epoch,
     text: String,
     at_us: u64,
-) -> Mark {
+) -> Annotation {
     let lane = Some(lane_id(Counterpart::Replica(replica)));
-    Mark { id: String::new(), kind, lane, at_us, epoch: epoch.0, view: None, seq: None, text }
+    Annotation { id: String::new(), kind, lane, at_us, epoch: epoch.0, view: None, seq: None, text }
 }
 
 /// The mark for an event; none for a message. A replica's own words are quoted.
-pub(super) fn from_event(author: ReplicaId, event: &TraceEvent, at_us: u64) -> Option<Mark> {
+pub(super) fn from_event(author: ReplicaId, event: &TraceEvent, at_us: u64) -> Option<Annotation> {
     let (kind, view, seq, text) = match &event.step {
         TraceStep::Prepared(view, seq) => {
             (MarkKind::Prepared, Some(view), Some(seq), format!("prepared batch {seq}"))
@@ -61,5 +61,5 @@ pub(super) fn from_event(author: ReplicaId, event: &TraceEvent, at_us: u64) -> O
     };
     let view = view.map(|view| view.0);
     let seq = seq.map(|seq| seq.0);
-    Some(Mark { view, seq, ..on_lane(author, kind, event.epoch, text, at_us) })
+    Some(Annotation { view, seq, ..on_lane(author, kind, event.epoch, text, at_us) })
 }

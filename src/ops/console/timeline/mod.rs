@@ -15,7 +15,7 @@ mod tests;
 use super::clock::RemoteClock;
 use quorate_core::hex::hex;
 use quorate_core::types::{Committee, Epoch, ReplicaId, Seq};
-use quorate_diagram::{Arrow, ArrowKind, Mark, MarkKind, Trace};
+use quorate_diagram::{Annotation, Arrow, ArrowKind, MarkKind, Trace};
 use quorate_net::trace::{
     Counterpart, MessageKind, MessageSummary, Tag, TraceEvent, TraceReport, TraceStep,
 };
@@ -91,7 +91,7 @@ impl Flight {
 #[derive(Default)]
 struct Share {
     ends: VecDeque<(u64, ArrowKey)>,
-    marks: VecDeque<(u64, Mark)>,
+    marks: VecDeque<(u64, Annotation)>,
     /// The time of the latest report from which events are missing.
     cut_us: Option<u64>,
 }
@@ -220,8 +220,8 @@ impl Timeline {
         self.trim(now_us);
     }
 
-    fn add_mark(&mut self, author: Option<ReplicaId>, mark: Mark, now_us: u64) {
-        let mark = Mark { id: format!("m{}", self.take_id()), ..mark };
+    fn add_mark(&mut self, author: Option<ReplicaId>, mark: Annotation, now_us: u64) {
+        let mark = Annotation { id: format!("m{}", self.take_id()), ..mark };
         self.shares.entry(author).or_default().marks.push_back((now_us, mark));
     }
 
@@ -254,7 +254,7 @@ impl Timeline {
             .map(|(key, flight)| to_arrow(key, flight))
             .collect();
         arrows.sort_by_key(|arrow| arrow.sent_us.or(arrow.received_us));
-        let mut marks: Vec<Mark> = self
+        let mut marks: Vec<Annotation> = self
             .shares
             .values()
             .flat_map(|share| &share.marks)

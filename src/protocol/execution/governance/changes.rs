@@ -1,6 +1,6 @@
 //! Who may make each change, and its effect (GV-5, CM-6, CM-11, PO-1, PO-6).
 
-use super::entries::{self, Author};
+use super::entries::{self, ProposerRecord};
 use crate::next_epoch::NextEpoch;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
@@ -148,7 +148,7 @@ impl<'a, 'tree> Draft<'a, 'tree> {
 
     fn add_admin(&mut self, name: &Name, key: PublicKey) -> Outcome {
         ensure(!self.is_name_used(name), ClientRefusal::NameUsed)?;
-        Author::NEW.store(&mut self.registry, name);
+        ProposerRecord::NEW.store(&mut self.registry, name);
         self.admins.names.0.push(name.clone());
         self.admins.keys.0.push(key);
         Ok(())

@@ -3,7 +3,7 @@
 //! | name | value |
 //! | --- | --- |
 //! | `governance/admins` | the administrators |
-//! | `governance/author/NAME` | the [`Author`] of an administrator; it stays, so the name is not used again |
+//! | `governance/author/NAME` | the [`ProposerRecord`] of an administrator; it stays, so the name is not used again |
 //! | `governance/proposal/NAME/SLOT` | one of a proposer's last proposals |
 //! | `governance/changes` | the number of changes that needed enough administrators |
 //! | `governance/change/SLOT` | one of the last of these |
@@ -11,6 +11,7 @@
 //! The module `staleness` describes two more entries.
 
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::name::Name;
 use quorate_core::types::{Span, Timestamp};
 use quorate_core::wire::{self, Blob, Wire};
@@ -20,20 +21,20 @@ use quorate_message::{
 };
 use quorate_state::{Registry, State};
 
-const ADMINS: &str = "governance/admins";
+const ADMINS: Frozen<&str> = "governance/admins";
 
-const CHANGES: &str = "governance/changes";
+const CHANGES: Frozen<&str> = "governance/changes";
 
 /// How many recent changes the state keeps, so that a replica that skips them in a state transfer
 /// can still log them (GV-7).
-const KEPT_CHANGES: u64 = 64;
+const KEPT_CHANGES: Frozen<u64> = 64;
 
 /// The rate limit of proposals: an administrator may submit one new proposal per interval of this
 /// length, measured by the cluster's clock (GV-6).
-const COST: Span = Span::seconds(1);
+const COST: Frozen<Span> = Span::seconds(1);
 
 /// How many proposals an administrator may open in a burst, before the rate limit applies.
-const BURST: u64 = 100;
+const BURST: Frozen<u64> = 100;
 
 pub(super) fn decode<T: Wire>(value: &Blob) -> T {
     wire::decode(value, wire::MAX_BYTES).expect("only this module writes these entries")
@@ -69,7 +70,7 @@ pub(super) fn store(registry: &mut Registry<'_>, name: &str, value: &impl Encode
 pub(crate) fn begin(registry: &mut Registry<'_>, admins: &Admins) {
     set_admins(registry, admins);
     for name in &admins.names {
-        Author::NEW.store(registry, name);
+        ProposerRecord::NEW.store(registry, name);
     }
 }
 
@@ -93,18 +94,19 @@ fn author_entry(name: &Name) -> String {
 
 /// An administrator's next serial number for proposals, and the state of its rate limit.
 #[derive(Encode, Decode)]
-pub(super) struct Author {
+pub(super) struct ProposerRecord {
     pub(super) next_serial: u64,
     /// The agreed time at which this administrator's token bucket is full again. Each proposal
     /// moves it ahead by `COST`.
     paid_until: Timestamp,
 }
 
-impl Author {
-    pub(super) const NEW: Author = Author { next_serial: 1, paid_until: Timestamp(0) };
+impl ProposerRecord {
+    pub(super) const NEW: ProposerRecord =
+        ProposerRecord { next_serial: 1, paid_until: Timestamp(0) };
 
-    pub(super) fn load(entries: &impl Entries, admin: &Name) -> Author {
-        load(entries, &author_entry(admin)).unwrap_or(Author::NEW)
+    pub(super) fn load(entries: &impl Entries, admin: &Name) -> ProposerRecord {
+        load(entries, &author_entry(admin)).unwrap_or(ProposerRecord::NEW)
     }
 
     pub(super) fn store(&self, registry: &mut Registry<'_>, admin: &Name) {
@@ -148,8 +150,8 @@ impl StoredProposal {
 /// administrators' token buckets back by the same step, so that no wait gets longer.
 pub(crate) fn set_time_back(registry: &mut Registry<'_>, step: Span) {
     registry.update_system(b"governance/author/", |value| {
-        let author: Author = decode(value);
-        wire::encode(&Author { paid_until: author.paid_until.minus(step), ..author }).into()
+        let author: ProposerRecord = decode(value);
+        wire::encode(&ProposerRecord { paid_until: author.paid_until.minus(step), ..author }).into()
     });
 }
 

@@ -23,7 +23,8 @@ pub(crate) mod staleness;
 
 use crate::next_epoch::NextEpoch;
 use changes::Draft;
-use entries::{Author, Entries, StoredProposal};
+use entries::{Entries, ProposerRecord, StoredProposal};
+use quorate_core::Frozen;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Timestamp};
@@ -38,13 +39,13 @@ use quorate_state::{ClientRecord, Owner, Registry, State};
 
 /// How many serial numbers a proposal may skip (GV-3). Without a limit, a single proposal could use
 /// up all serial numbers of its proposer.
-const MAX_SKIPPED_SERIALS: u64 = 1_000;
+const MAX_SKIPPED_SERIALS: Frozen<u64> = 1_000;
 
 /// The proposals that wait for approvals at this time, with their votes.
 pub fn open_proposals(state: &State, time: Timestamp) -> Vec<SignedProposal> {
     let mut open = Vec::new();
     for proposer in entries::admins(state).names {
-        let next_serial = Author::load(state, &proposer).next_serial;
+        let next_serial = ProposerRecord::load(state, &proposer).next_serial;
         for serial in next_serial.saturating_sub(KEPT_PROPOSALS)..next_serial {
             let id = ProposalId { proposer: proposer.clone(), serial };
             if let Some(StoredProposal { signed, status: ProposalStatus::Open }) =
@@ -66,7 +67,7 @@ fn find_proposal(
     // The state keeps a proposer's latest proposals in a ring buffer, indexed by serial number. If
     // the proposer has skipped serial numbers, an old proposal can survive in a slot that was never
     // overwritten. We treat it as gone all the same.
-    let next_serial = Author::load(entries, &id.proposer).next_serial;
+    let next_serial = ProposerRecord::load(entries, &id.proposer).next_serial;
     if id.serial < next_serial.saturating_sub(KEPT_PROPOSALS) {
         return None;
     }
@@ -142,7 +143,7 @@ impl Governance<'_, '_> {
 
     fn overview(&self) -> Overview {
         let admins = entries::admins(self.registry);
-        let next_serial = |name| Author::load(self.registry, name).next_serial;
+        let next_serial = |name| ProposerRecord::load(self.registry, name).next_serial;
         Overview {
             configuration: self.current.clone(),
             next: self.plan.members(),
@@ -174,7 +175,7 @@ impl Governance<'_, '_> {
             return Err(CommandRefusal::Misstated);
         }
         let ProposalId { proposer, serial } = &proposal.id;
-        let mut author = Author::load(self.registry, proposer);
+        let mut author = ProposerRecord::load(self.registry, proposer);
         if serial
             .checked_sub(author.next_serial)
             .is_none_or(|skipped| skipped > MAX_SKIPPED_SERIALS)

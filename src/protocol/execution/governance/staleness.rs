@@ -14,6 +14,7 @@
 
 use super::entries::{Entries, load, store};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::Digest;
 use quorate_core::wire::List;
@@ -21,7 +22,7 @@ use quorate_message::basis::MAX_LATER_CHANGES;
 use quorate_message::{Basis, ChangeProposal, Staleness, Subject};
 use quorate_state::{Registry, State};
 
-const LATEST: &str = "governance/basis";
+const LATEST: Frozen<&str> = "governance/basis";
 
 #[derive(Encode, Decode)]
 struct Entry {

@@ -8,6 +8,7 @@
 
 use super::{ChangeRequest, Edit};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::Digest;
 use quorate_core::wire::{self, List, MAX_BYTES};
 use quorate_state::data::{RawData, RawSnapshot, StoredValue};
@@ -15,9 +16,9 @@ use quorate_state::namespace::key_in;
 use quorate_state::tree::KeyRange;
 use quorate_state::work::ITEM;
 
-const HEADERS: u8 = 0x09;
-const EDITS: u8 = 0x0a;
-const LAST_NUMBER: u8 = 0x0b;
+const HEADERS: Frozen<u8> = 0x09;
+const EDITS: Frozen<u8> = 0x0a;
+const LAST_NUMBER: Frozen<u8> = 0x0b;
 
 /// The part of a request that other requests read.
 #[derive(Clone, Encode, Decode)]

@@ -19,6 +19,7 @@ pub(super) use execute::{execute, query};
 
 use crate::{KvRefusal, LIMITED_KEY_BYTES, LimitError, PolicyError};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Seq, Timestamp};
 use quorate_core::wire::{Blob, List};
@@ -28,23 +29,23 @@ use std::collections::BTreeSet;
 
 /// A gateway shows requests as keys with this prefix. The store has none there, so that nobody can
 /// fake them (PO-2).
-pub const REQUESTS_PREFIX: &str = "/quorate/consent/";
+pub const REQUESTS_PREFIX: Frozen<&str> = "/quorate/consent/";
 
 /// Maximum keys of a request.
-pub const MAX_EDITS: usize = 32;
+pub const MAX_EDITS: Frozen<usize> = 32;
 
 /// Maximum bytes of the keys and values of a request.
-pub const MAX_REQUEST_BYTES: usize = 256 << 10;
+pub const MAX_REQUEST_BYTES: Frozen<usize> = 256 << 10;
 
 /// Requests that the store keeps for each proposing party. It drops the oldest closed one to make
 /// room.
-pub const MAX_REQUESTS: usize = 64;
+pub const MAX_REQUESTS: Frozen<usize> = 64;
 
 /// Requests that the store keeps in all.
-pub const MAX_KEPT_REQUESTS: usize = MAX_REQUESTS * MAX_PARTIES;
+pub const MAX_KEPT_REQUESTS: Frozen<usize> = MAX_REQUESTS * MAX_PARTIES;
 
 /// Maximum requests in one response to [`ConsentOperation::List`].
-pub const MAX_LISTED_REQUESTS: usize = 128;
+pub const MAX_LISTED_REQUESTS: Frozen<usize> = 128;
 
 /// An operation on change requests. Reads need the right to read the policy's whole prefix. The
 /// others also need the right to write it, and a client of a party that the policy names.

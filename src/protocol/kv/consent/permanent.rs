@@ -12,6 +12,7 @@ use super::{ChangeRequest, Edit};
 use crate::evaluate::Changes;
 use crate::{KvRefusal, RecordedValue, StoreSummary, history, usage};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Timestamp};
 use quorate_core::wire::{self, List, MAX_BYTES};
@@ -20,8 +21,8 @@ use quorate_state::versions::KEY_HISTORY;
 use quorate_state::work::ITEM;
 use quorate_state::{KeyRange, Owner, RawContext, RawData, RawSnapshot, StoredValue};
 
-const ENTRIES: u8 = 0x0f;
-const BYTES_OF_PARTIES: u8 = 0x10;
+const ENTRIES: Frozen<u8> = 0x0f;
+const BYTES_OF_PARTIES: Frozen<u8> = 0x10;
 
 /// The change of one key.
 #[derive(Encode, Decode)]
@@ -55,9 +56,9 @@ impl PermanentEntry {
 
     /// The bytes that this entry counts against the limits, when it is stored under `entry_key`.
     ///
-    /// A deletion is never refused, so it must count nothing. Otherwise a few parties could fill the
-    /// store by deleting, or use up the quota of whoever removes their junk. The entry that creates
-    /// a key pays for that of its deletion in advance.
+    /// A deletion is never refused, so it must count nothing. Otherwise a few parties could fill
+    /// the store by deleting, or use up the quota of whoever removes their junk. The entry that
+    /// creates a key pays for that of its deletion in advance.
     fn counted_bytes(&self, entry_key: &[u8]) -> u64 {
         let bytes = history::data_bytes(entry_key, wire::size(self));
         match self.value {

@@ -9,19 +9,20 @@ mod read;
 pub(super) use read::read_page;
 
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, Digest, Timestamp};
 use quorate_core::wire::{Blob, List};
 use quorate_state::{RawSnapshot, Work};
 
 /// Maximum changes in one page of a key's history.
-pub const MAX_HISTORY_CHANGES: u32 = 256;
+pub const MAX_HISTORY_CHANGES: Frozen<u32> = 256;
 
 /// A history has only the digest and the size of a larger value.
-pub const MAX_SHOWN_VALUE_BYTES: usize = 256;
+pub const MAX_SHOWN_VALUE_BYTES: Frozen<usize> = 256;
 
 /// The price of hashing a byte of a value.
-const HASHED_BYTE: Work = Work(4);
+const HASHED_BYTE: Frozen<Work> = Work(4);
 
 /// Asks for one page of a key's history. Needs the right to read that key.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -12,19 +12,20 @@ use crate::history::{self, Circumstances, Kind};
 use crate::policy::{Authority, Clients};
 use crate::records::KeyRecord;
 use crate::{KvRefusal, StoreSummary};
+use quorate_core::Frozen;
 use quorate_core::name::Name;
 use quorate_core::types::ClientId;
 use quorate_state::RawSnapshot;
 use quorate_state::work::ITEM;
 
 /// The revision of the empty store, which has no change.
-const EMPTY_REVISION: u64 = 1;
+const EMPTY_REVISION: Frozen<u64> = 1;
 
 /// No change takes more bytes of a result, even with a gap on each side and the rest of the page.
-const MAX_LINE_BYTES: u64 = 1_280;
+const MAX_LINE_BYTES: Frozen<u64> = 1_280;
 
 /// Maximum bytes of the values that one page hashes. A single larger value is allowed.
-const MAX_HASHED_BYTES: usize = 4 << 20;
+const MAX_HASHED_BYTES: Frozen<usize> = 4 << 20;
 
 pub(crate) fn read_page(
     snapshot: &RawSnapshot<'_>,

@@ -2,6 +2,7 @@
 
 use super::Parameters;
 use crate::version;
+use quorate_core::Frozen;
 use quorate_core::size::Size;
 use quorate_core::types::Span;
 use quorate_state::versions::AddedParameters;
@@ -10,10 +11,10 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The largest integer of TOML. The cluster file must be able to hold every value.
-const MAX_NUMBER: u64 = i64::MAX as u64;
+const MAX_NUMBER: Frozen<u64> = i64::MAX as u64;
 
 /// Longer durations could overflow when they are added to a clock.
-const MAX_DURATION: Span = Span::seconds(366 * 24 * 60 * 60);
+const MAX_DURATION: Frozen<Span> = Span::seconds(366 * 24 * 60 * 60);
 
 /// One field of [`Parameters`].
 #[derive(Clone, Copy, Debug)]

@@ -4,33 +4,33 @@ use super::Parameters;
 use crate::genesis::BadGenesis;
 use crate::version;
 use quorate_core::types::{Committee, Span};
-use quorate_core::wire;
+use quorate_core::{Frozen, wire};
 use quorate_state::REPLY_OVERHEAD;
 use quorate_state::work::CAP;
 
 /// The upper limit for `operation_work`. While one operation executes, all other requests wait, and
 /// that wait must stay well below a client's timeout.
-const MAX_OPERATION_WORK: Span = Span::seconds(10);
+const MAX_OPERATION_WORK: Frozen<Span> = Span::seconds(10);
 
 /// Maximum bytes of a new-view. The limit is about half the maximum message size, because the
 /// evidence against a primary that has signed two conflicting new-views must fit into one message.
-const MAX_NEW_VIEW_BYTES: u64 = (wire::MAX_BYTES as u64 - (64 << 10)) / 2;
+const MAX_NEW_VIEW_BYTES: Frozen<u64> = (wire::MAX_BYTES as u64 - (64 << 10)) / 2;
 
 /// Approximate size of a part of the state in bytes. A single large value may exceed it.
-pub const PART_BYTES: u64 = 256 << 10;
+pub const PART_BYTES: Frozen<u64> = 256 << 10;
 
 /// An allowance for all the small fields of a message. We bound a message's size by adding this
 /// allowance to the size of its largest field.
-const SLACK_BYTES: u64 = 64 << 10;
+const SLACK_BYTES: Frozen<u64> = 64 << 10;
 
 /// Bytes of an encoded replica ID.
-const VOTER_BYTES: u64 = 2;
+const VOTER_BYTES: Frozen<u64> = 2;
 
 /// Bytes of a signed pre-prepare: view, number, digest, voter and signature.
-const PROPOSAL_BYTES: u64 = 8 + 8 + 32 + VOTER_BYTES + 64;
+const PROPOSAL_BYTES: Frozen<u64> = 8 + 8 + 32 + VOTER_BYTES + 64;
 
 /// Bytes of an encoded [`crate::Endorsement`].
-const ENDORSEMENT_BYTES: u64 = VOTER_BYTES + 64;
+const ENDORSEMENT_BYTES: Frozen<u64> = VOTER_BYTES + 64;
 
 impl Parameters {
     /// The bytes in the quota of each party (CM-12).

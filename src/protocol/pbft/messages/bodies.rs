@@ -3,12 +3,13 @@
 
 use super::{CheckpointCertificate, PreparedCertificate, Signed};
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_core::wire::List;
 
 /// The digest of the null batch, the no-op with which a new view fills gaps (MS-2). No real batch
 /// hashes to this value.
-pub const NULL: Digest = Digest([0; 32]);
+pub const NULL: Frozen<Digest> = Digest([0; 32]);
 
 /// The primary proposes a batch for a sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]

@@ -6,12 +6,13 @@ use super::{
     Verified, require_view, verify_signatures,
 };
 use bincode::{Decode, Encode};
+use quorate_core::Frozen;
 use quorate_core::crypto::Scheme;
 use quorate_core::types::{Nonce, View};
 use quorate_core::wire::List;
 
 /// The maximum number of signed votes in an answer: one of each kind.
-const MAX_HELD: usize = 6;
+const MAX_HELD: Frozen<usize> = 6;
 
 /// A replica's answer to the query that a peer sends when it starts or restarts, to learn
 /// the current view and its own latest votes before it votes again (ST-4).

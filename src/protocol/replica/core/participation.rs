@@ -8,7 +8,7 @@
 use crate::states::States;
 use crate::{Effects, Notice, To};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Span};
-use quorate_message::{PeerMessage, Reject};
+use quorate_message::{DropReason, PeerMessage};
 use std::collections::BTreeSet;
 
 /// Whether this replica may vote, and why not.
@@ -69,10 +69,10 @@ impl Participation {
 
     /// Rejects an answer unless it has the nonce of the current start query. An answer to an
     /// earlier query would not show what we have signed since then.
-    pub(crate) fn require_open_query(&self, answered: Nonce) -> Result<(), Reject> {
+    pub(crate) fn require_open_query(&self, answered: Nonce) -> Result<(), DropReason> {
         match *self {
             Participation::Starting { nonce, .. } if nonce == answered => Ok(()),
-            _ => Err(Reject::WrongNonce),
+            _ => Err(DropReason::WrongNonce),
         }
     }
 

@@ -167,9 +167,9 @@ impl BatchState {
     }
 
     /// The batch, for uses that need no signature check because a certificate names its digest.
-    pub(crate) fn exempt(self) -> Batch {
+    pub(crate) fn without_check(self) -> Batch {
         match self {
-            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.exempt(),
+            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.without_check(),
             BatchState::Verified(batch) => batch.into_batch(),
         }
     }

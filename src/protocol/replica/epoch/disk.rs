@@ -8,7 +8,7 @@ use quorate_core::types::Seq;
 use quorate_execution::{RestoreStateError, UsesProgramsError};
 use quorate_message::origin::{ClientConflict, Origin};
 use quorate_message::{
-    ActiveEpoch, EpochProof, Reject, VerifiedEpochProof, VerifiedGenesis, Verifier,
+    ActiveEpoch, DropReason, EpochProof, VerifiedEpochProof, VerifiedGenesis, Verifier,
 };
 use quorate_state::{Base, Tree};
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ impl DiskContents {
         genesis: Arc<VerifiedGenesis>,
         disk: RawDisk,
         verifier_for: impl Fn(&Arc<ActiveEpoch>) -> Verifier<S>,
-        verify_all: impl FnOnce(&Verifier<S>, Vec<Record>) -> Vec<Result<VerifiedRecord, Reject>>,
+        verify_all: impl FnOnce(&Verifier<S>, Vec<Record>) -> Vec<Result<VerifiedRecord, DropReason>>,
     ) -> Result<DiskContents, StartError> {
         let RawDisk { mut records, keys, mut epoch_proofs, states } = disk;
         let count = usize::try_from(Record::epoch_of(&records).0).unwrap_or(usize::MAX);
@@ -65,11 +65,11 @@ impl DiskContents {
         epoch_proofs.truncate(count);
         let first = ActiveEpoch::first(genesis);
         let chain = verifier_for(&first).chain(epoch_proofs).map_err(|reject| match reject {
-            Reject::ContradictsClusterFile => StartError::OtherEpochs,
+            DropReason::ContradictsClusterFile => StartError::OtherEpochs,
             other => StartError::EpochProofs(other),
         })?;
         if chain.len() < count {
-            return Err(StartError::EpochProofs(Reject::NotHere));
+            return Err(StartError::EpochProofs(DropReason::NotHere));
         }
         let epoch = chain.last().map_or(first, |last| Arc::clone(&last.epoch));
 
@@ -122,7 +122,7 @@ pub enum StartError {
         "the epoch proofs in the data directory are invalid ({0:?}): the disk is damaged; \
          {RECOVER}"
     )]
-    EpochProofs(Reject),
+    EpochProofs(DropReason),
     /// The disk and the cluster file have conflicting proofs of how the same epoch ended.
     #[error(
         "the cluster file and the data directory prove different epochs: a quorum of earlier replicas \
@@ -138,7 +138,7 @@ pub enum StartError {
         /// Index of the record, from 0.
         index: usize,
         /// Why it is invalid.
-        reject: Reject,
+        reject: DropReason,
     },
     /// The saved state cannot be read.
     #[error("the saved state cannot be read ({0}): {RECOVER}")]

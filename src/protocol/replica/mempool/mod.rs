@@ -25,7 +25,7 @@ mod pool;
 mod scheduler;
 mod turns;
 
-pub(crate) use pool::{Pool, Requester, Room, requester_of};
+pub(crate) use pool::{Pool, Quota, Requester, requester_of};
 pub(crate) use scheduler::batch_limits;
 
 use crate::core::Core;
@@ -75,12 +75,12 @@ impl Mempool {
 
     // Events.
 
-    /// Adds a verified item. The item counts against `room`, which is one of the quotas of its
+    /// Adds a verified item. The item counts against `quota`, which is one of the quotas of its
     /// queue. Returns false if that quota is full, or if the item is already in the pool.
-    pub(crate) fn add(&mut self, item: BatchItem, room: Room, core: &Core) -> bool {
+    pub(crate) fn add(&mut self, item: BatchItem, quota: Quota, core: &Core) -> bool {
         let requester = requester_of(item.key());
         let max_requests = max_requests(&core.epoch.parameters);
-        let is_added = self.pool.insert(item, room, core.now, max_requests);
+        let is_added = self.pool.insert(item, quota, core.now, max_requests);
         self.pause_timers_for_debt(requester, core);
         is_added
     }

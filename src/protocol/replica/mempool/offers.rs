@@ -3,7 +3,7 @@
 //! The primary has usually received a request from its client already. So a backup only *offers*
 //! the keys of its waiting items, and the primary fetches those that it lacks and has room for.
 
-use super::{Mempool, Room, max_requests};
+use super::{Mempool, Quota, max_requests};
 use crate::core::Core;
 use quorate_core::types::{Instant, RateLimit, ReplicaId, Span};
 use quorate_message::batch::ItemKey;
@@ -111,7 +111,7 @@ impl Mempool {
             // executed. If our state shows that it cannot, the backup is merely behind, so we do
             // not fetch the request. Once the backup has caught up, it will offer the request again
             // if any of its operations are left to execute.
-            self.pool.has_room(*key, Room::Of(from), max_requests(&core.epoch.parameters))
+            self.pool.has_room(*key, Quota::ForwardedBy(from), max_requests(&core.epoch.parameters))
                 && (!is_open || is_first_open(*key, core))
         };
         offer.items.iter().filter(is_wanted).map(|(key, _)| *key).collect()

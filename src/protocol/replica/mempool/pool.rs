@@ -21,10 +21,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// Maximum waiting key announcements, or timer reports, of one replica. The limit applies
-/// separately to each quota (`Room`) of the queue.
+/// separately to each quota (`Quota`) of the queue.
 const MAX_ITEMS_OF_REPLICA: usize = 4;
 
-/// Once the whole pool holds this many bytes, each quota (`Room`) of a client's queue admits only
+/// Once the whole pool holds this many bytes, each quota (`Quota`) of a client's queue admits only
 /// one request at a time.
 const MAX_BYTES: usize = 1 << 30;
 
@@ -68,10 +68,10 @@ pub(super) enum Hold {
 /// The quota within a queue against which an item counts. Each quota has its own limits, so that a
 /// client cannot fill the primary's queue to keep out an item that a backup forwards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Room {
+pub(crate) enum Quota {
     Common,
     /// At the primary: for the items that this peer has sent.
-    Of(ReplicaId),
+    ForwardedBy(ReplicaId),
 }
 
 #[derive(Clone, Copy, Default)]
@@ -101,7 +101,7 @@ pub struct PendingItem {
     pub since: Instant,
     proposed: bool,
     arrival: Arrival,
-    room: Room,
+    quota: Quota,
     bytes: usize,
     /// When this backup last told the primary of this view the item's ID (`offered`), and when it
     /// last sent the item itself (`forwarded`).
@@ -115,7 +115,7 @@ struct Queue {
     items: BTreeMap<ItemKey, PendingItem>,
     arrived: BTreeMap<Arrival, ItemKey>,
     unproposed: BTreeMap<Arrival, ItemKey>,
-    rooms: BTreeMap<Room, RoomUse>,
+    quotas: BTreeMap<Quota, RoomUse>,
     bytes: usize,
     unproposed_bytes: usize,
     proposed_operations: u64,
@@ -145,7 +145,7 @@ pub struct Pool {
     bytes: usize,
     unproposed_bytes: usize,
     unproposed: usize,
-    /// Cap on the bytes of the requests in each quota (`Room`) of a client's queue.
+    /// Cap on the bytes of the requests in each quota (`Quota`) of a client's queue.
     max_bytes_each: usize,
 }
 
@@ -164,25 +164,25 @@ impl Pool {
         }
     }
 
-    /// Adds an item, unless it is in the pool already, or the quota `room` of its queue is full.
+    /// Adds an item, unless it is in the pool already, or the quota `quota` of its queue is full.
     /// Returns whether it was added.
     pub(super) fn insert(
         &mut self,
         item: BatchItem,
-        room: Room,
+        quota: Quota,
         since: Instant,
         max_requests: u64,
     ) -> bool {
         let key = item.key();
         let requester = requester_of(key);
-        if !self.has_room(key, room, max_requests) {
+        if !self.has_room(key, quota, max_requests) {
             return false;
         }
         let arrival = self.next;
         self.next += 1;
         let queue = self.queues.entry(requester).or_default();
         let bytes = wire::size(&item);
-        let used = queue.rooms.entry(room).or_default();
+        let used = queue.quotas.entry(quota).or_default();
         used.items += 1;
         used.bytes += bytes;
         queue.bytes += bytes;
@@ -197,7 +197,7 @@ impl Pool {
             since,
             proposed: false,
             arrival,
-            room,
+            quota,
             bytes,
             offered: None,
             forwarded: None,
@@ -209,10 +209,10 @@ impl Pool {
     }
 
     /// Whether [`Pool::insert`] would add an item.
-    pub(super) fn has_room(&self, key: ItemKey, room: Room, max_requests: u64) -> bool {
+    pub(super) fn has_room(&self, key: ItemKey, quota: Quota, max_requests: u64) -> bool {
         let requester = requester_of(key);
         let Some(queue) = self.queues.get(&requester) else { return true };
-        let used = queue.rooms.get(&room).copied().unwrap_or_default();
+        let used = queue.quotas.get(&quota).copied().unwrap_or_default();
         let is_full = match requester {
             Requester::Client(..) if self.bytes >= MAX_BYTES => used.items > 0,
             Requester::Client(..) => {
@@ -441,7 +441,7 @@ impl Pool {
         let Some(queue) = self.queues.get_mut(&requester) else { return };
         let Some(pending) = queue.items.remove(&key) else { return };
         let bytes = pending.bytes;
-        let used = queue.rooms.get_mut(&pending.room).expect("an item takes up its room");
+        let used = queue.quotas.get_mut(&pending.quota).expect("an item takes up its room");
         used.items -= 1;
         used.bytes -= bytes;
         queue.bytes -= bytes;
@@ -658,18 +658,19 @@ mod invariants {
     impl Invariants for Queue {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Queue {
-                counted: items, arrived, unproposed, rooms;
+                counted: items, arrived, unproposed, quotas;
                 fixed: bytes, unproposed_bytes, proposed_operations, timers_from;
             });
             inspection.holds("each queue has an item", !items.is_empty());
-            inspection.at_most("rooms of a queue", rooms.len(), inspection.scale.replicas + 1);
-            for (room, used) in rooms {
+            inspection.at_most("rooms of a queue", quotas.len(), inspection.scale.replicas + 1);
+            for (quota, used) in quotas {
                 inspection.at_most(
                     "items in a room",
                     used.items,
                     4 * inspection.scale.client_window,
                 );
-                let sizes = items.values().filter(|item| item.room == *room).map(|item| item.bytes);
+                let sizes =
+                    items.values().filter(|item| item.quota == *quota).map(|item| item.bytes);
                 inspection.recounted(
                     "the use of a room",
                     (used.items, used.bytes),
@@ -896,7 +897,7 @@ mod tests {
     }
 
     fn add(pool: &mut Pool, item: BatchItem, since: u64) -> bool {
-        pool.insert(item, Room::Common, Instant(since), u64::MAX)
+        pool.insert(item, Quota::Common, Instant(since), u64::MAX)
     }
 
     /// The client and the first number of a request.

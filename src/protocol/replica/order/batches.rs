@@ -3,7 +3,7 @@
 use crate::sync::fetches::{Missing, Whereabouts};
 use crate::{Chore, Replica};
 use quorate_core::types::{Digest, Seq};
-use quorate_message::{Batch, Reject};
+use quorate_message::{Batch, DropReason};
 
 impl Replica {
     pub(crate) fn fetch_batch(&mut self, digest: Digest, whereabouts: Whereabouts) {
@@ -11,7 +11,7 @@ impl Replica {
     }
 
     /// Handles a batch that this replica fetched by its digest.
-    pub(crate) fn on_batch(&mut self, batch: Batch) -> Result<(), Reject> {
+    pub(crate) fn on_batch(&mut self, batch: Batch) -> Result<(), DropReason> {
         let digest = batch.digest();
 
         // A batch carries no signature of a replica, so any peer can make one up. We keep it only
@@ -20,7 +20,7 @@ impl Replica {
         let is_proposed =
             self.core.agreement.views().accepted(Seq::GENESIS).any(|(_, other)| other == digest);
         if !is_proposed && !self.sync.fetches().contains(Missing::Batch(digest)) {
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         }
 
         self.store_batch(batch);

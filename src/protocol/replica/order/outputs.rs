@@ -187,7 +187,7 @@ impl Replica {
         }
         match self.core.proposals.pending(seq).filter(|pending| pending.body.digest() == digest) {
             // Correct replicas have voted for this batch, so we need not check its signatures.
-            Some(pending) => self.store_batch(pending.body.clone().exempt()),
+            Some(pending) => self.store_batch(pending.body.clone().without_check()),
             None => {
                 let voters = certificate.voters().collect();
                 let primary = Some(self.core.epoch.committee().primary(certificate.view()));

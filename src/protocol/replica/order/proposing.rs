@@ -5,7 +5,7 @@ use crate::sync::fetches::Missing;
 use crate::sync::sources::Download;
 use crate::{Replica, To};
 use quorate_core::types::{Digest, Instant, ReplicaId, Seq};
-use quorate_message::{Batch, PrePrepare, Proposed, Reject, Signed, Verified, VerifiedBatch};
+use quorate_message::{Batch, DropReason, PrePrepare, Proposed, Signed, Verified, VerifiedBatch};
 use quorate_pbft::Admission;
 
 impl Replica {
@@ -52,7 +52,7 @@ impl Replica {
         from: ReplicaId,
         proposal: Verified<Signed<PrePrepare>>,
         batch: Proposed,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let PrePrepare { seq, digest, by, .. } = proposal.body;
         let bytes = batch.size();
         if from == by {
@@ -62,7 +62,7 @@ impl Replica {
         // reject the proposal, for example because we have left its view.
         let wanted = self.sync.fetches().contains(Missing::Batch(digest)).then(|| batch.clone());
         let mut result = self.on_pre_prepare(proposal, batch);
-        if let Some(batch) = wanted.and_then(Proposed::exempt)
+        if let Some(batch) = wanted.and_then(Proposed::without_check)
             && self.sync.fetches().contains(Missing::Batch(digest))
         {
             result = self.on_batch(batch);
@@ -86,22 +86,23 @@ impl Replica {
         &mut self,
         proposal: Verified<Signed<PrePrepare>>,
         batch: Proposed,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let admission = self.pass_vote(proposal.clone(), |agreement, proposal| {
             agreement.on_pre_prepare(&proposal)
         })?;
         if admission == Admission::Accepted {
             // We have already accepted this proposal, but the copy may bring a batch that we still
             // lack.
-            let missing = batch.exempt().filter(|batch| !self.core.batches.has(batch.digest()));
-            return self.on_batch(missing.ok_or(Reject::Duplicate)?);
+            let missing =
+                batch.without_check().filter(|batch| !self.core.batches.has(batch.digest()));
+            return self.on_batch(missing.ok_or(DropReason::Duplicate)?);
         }
         if !self.core.has_room_for_proposal(proposal.body.seq) {
-            return Err(Reject::AboveWindow);
+            return Err(DropReason::AboveWindow);
         }
         match batch {
             // Only a new-view may use the null batch, to fill a gap.
-            Proposed::Null => Err(Reject::NotChosen),
+            Proposed::Null => Err(DropReason::NotChosen),
             Proposed::Invalid(_, reject) => {
                 self.reject_proposal(proposal);
                 Err(reject)

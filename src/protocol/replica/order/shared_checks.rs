@@ -17,7 +17,7 @@ use crate::core::proposals::{BatchState, PendingProposal};
 use quorate_core::types::{
     Committee, Digest, Instant, Latency, ReplicaId, Seq, Span, Timestamp, View,
 };
-use quorate_message::{BatchVerdict, PrePrepare, Reject, Signed, UnverifiedBatch, Verified};
+use quorate_message::{BatchVerdict, DropReason, PrePrepare, Signed, UnverifiedBatch, Verified};
 use std::collections::BTreeMap;
 
 /// A checker is a backup that verifies the clients' signatures in a batch on behalf of the others.
@@ -86,7 +86,7 @@ impl Replica {
         &mut self,
         proposal: Verified<Signed<PrePrepare>>,
         batch: UnverifiedBatch,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let seq = proposal.body.seq;
         let time = batch.time();
         let now = self.core.now;
@@ -94,7 +94,7 @@ impl Replica {
         let refused = self.core.proposals.rejected.get(&seq);
         if refused.is_some_and(|refused| refused.body.digest == batch.digest()) {
             // This batch already failed verification.
-            return Err(Reject::Duplicate);
+            return Err(DropReason::Duplicate);
         }
         let earlier = self.core.proposals.pending(seq).cloned();
         let is_known =
@@ -106,12 +106,12 @@ impl Replica {
             // while its check is running. A faulty primary could otherwise keep us checking one
             // batch after another for the same number.
             if matches!(earlier.body, BatchState::Checking(_)) {
-                return Err(Reject::Conflict);
+                return Err(DropReason::Conflict);
             }
         }
         if !is_known {
             if batch.is_empty() && !self.accepts_empty_batch() {
-                return Err(Reject::EmptyBatchTooSoon);
+                return Err(DropReason::EmptyBatchTooSoon);
             }
             let body = BatchState::Unverified(batch);
             self.core.proposals.pending.insert(seq, PendingProposal { proposal, body, since: now });
@@ -125,9 +125,9 @@ impl Replica {
             return Ok(());
         }
         if !self.is_time_near(time) {
-            return Err(Reject::BadTime);
+            return Err(DropReason::BadTime);
         }
-        if is_known { Err(Reject::Duplicate) } else { Ok(()) }
+        if is_known { Err(DropReason::Duplicate) } else { Ok(()) }
     }
 
     /// Accepts a pending proposal if the signatures and the timestamp of its batch are known to be
@@ -231,13 +231,13 @@ impl Replica {
     pub(crate) fn on_checked(
         &mut self,
         checked: BatchVerdict,
-    ) -> (Option<ReplicaId>, Result<(), Reject>) {
+    ) -> (Option<ReplicaId>, Result<(), DropReason>) {
         let BatchVerdict { epoch, digest, verdict } = checked;
 
         // A batch may contain key announcements and timer reports, whose signatures are valid in
         // only one epoch. So the result of a check in another epoch says nothing about this one.
         if epoch != self.core.epoch.number() {
-            return (None, Err(Reject::OtherEpoch));
+            return (None, Err(DropReason::OtherEpoch));
         }
         let is_checking = |body: &BatchState| match body {
             BatchState::Checking(batch) => batch.digest() == digest,

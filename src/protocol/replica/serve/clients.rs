@@ -8,9 +8,11 @@ use crate::epoch::voting_keys::VotingKeys;
 use crate::mempool::Pool;
 use quorate_core::types::{ClientProcess, Digest, Epoch, Instant, Nonce, RequestNumber, SessionId};
 use quorate_message::transport::MAX_OFFERED;
-use quorate_message::{ClientNames, ReceiptBody, Reject, Reply, ReplyOutcome, Request, ToClient};
+use quorate_message::{
+    ClientNames, DropReason, ReceiptBody, Reply, ReplyOutcome, Request, ToClient,
+};
 use quorate_message::{Confirmation, EpochProof};
-use quorate_state::{Kept, NumberStatus, Refusal};
+use quorate_state::{Kept, NumberStatus, SessionRefusal};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -60,12 +62,13 @@ pub(crate) fn on_client_marker(
 /// Tells a client process how far this replica has executed, so that it can choose the id of a new
 /// session (CL-16).
 ///
-/// A session's id includes a recent sequence number, called `born`. The state also has a *floor*
-/// for each client, and refuses new sessions whose `born` is not above that floor. Evicting a
-/// session raises the floor to the session's `born`, so that the session cannot be created again.
+/// A session's id includes a recent sequence number, called `valid_from`. The state also has a
+/// *floor* for each client, and refuses new sessions whose `valid_from` is not above that floor.
+/// Evicting a session raises the floor to the session's `valid_from`, so that the session cannot be
+/// created again.
 ///
 /// A session just above the floor could be invalidated by the next eviction. So we tell the process
-/// to choose `born` above `bound`, which lies halfway between the floor and our last executed
+/// to choose `valid_from` above `bound`, which lies halfway between the floor and our last executed
 /// batch.
 ///
 /// Unlike a read, this answer need not wait for recent writes, because a stale answer can only make
@@ -94,7 +97,7 @@ pub(crate) fn report_expiry(
     if numbers.contains(&highest) {
         let epoch = core.epoch.number();
         let highest = RequestNumber(highest);
-        out.reply(to, ToClient::Refused(epoch, highest, Refusal::Expired));
+        out.reply(to, ToClient::Refused(epoch, highest, SessionRefusal::Expired));
     }
 }
 
@@ -135,9 +138,9 @@ pub(crate) fn on_confirm(
     keys: &VotingKeys,
     core: &Core,
     out: &mut Effects,
-) -> Result<(), Reject> {
+) -> Result<(), DropReason> {
     if !core.may_vote() || core.may_have_ended_epoch() {
-        return Err(Reject::NotReady);
+        return Err(DropReason::NotReady);
     }
     let by = core.id;
     let epoch = core.epoch.number();
@@ -158,10 +161,10 @@ pub(crate) fn on_client_epoch_proofs(
     epoch: Epoch,
     proofs: &[Arc<EpochProof>],
     out: &mut Effects,
-) -> Result<(), Reject> {
+) -> Result<(), DropReason> {
     let epoch_proofs = epoch_proofs_after(proofs, epoch);
     if epoch_proofs.is_empty() {
-        return Err(Reject::NotHere);
+        return Err(DropReason::NotHere);
     }
     out.reply(from, ToClient::EpochProofs(epoch_proofs.into()));
     Ok(())
@@ -178,14 +181,14 @@ pub(crate) fn on_receipt(
     keys: &VotingKeys,
     core: &Core,
     out: &mut Effects,
-) -> Result<(), Reject> {
+) -> Result<(), DropReason> {
     report_expiry(from, session, number.0..=number.0, core, out);
     let state = core.executor.state();
     let is_stored = state.status(from.client, session, number) == NumberStatus::Executed;
     let is_ready = is_stored && core.may_vote() && !core.states.is_diverged();
     let Some(record) = state.client(from.client).filter(|_| is_ready) else {
         out.reply(from, ToClient::NotReady(number));
-        return Err(Reject::NotReady);
+        return Err(DropReason::NotReady);
     };
     let results = state.replies(from.client, session);
     let by = core.id;

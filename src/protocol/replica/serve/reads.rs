@@ -26,9 +26,9 @@ use quorate_core::types::{
     ClientId, ClientProcess, Digest, Instant, RequestNumber, Seq, Span, View,
 };
 use quorate_core::wire::Blob;
-use quorate_message::{Reject, ToClient};
+use quorate_message::{DropReason, ToClient};
 use quorate_state::work::{FREE_WORK, Work};
-use quorate_state::{QueryOutput, Refusal};
+use quorate_state::{QueryOutput, SessionRefusal};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum waiting queries of one client.
@@ -287,7 +287,7 @@ impl Reads {
         may_answer: bool,
         core: &Core,
         out: &mut Effects,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         // The sequence number that the read waits for is fixed on its arrival. Writes that we
         // commit later are concurrent with the read, so it need not see them, and waiting for them
         // could starve it.
@@ -295,7 +295,7 @@ impl Reads {
         let executed = core.executed();
         if !may_answer {
             reject_query(from, &query, out);
-            return Err(Reject::NotReady);
+            return Err(DropReason::NotReady);
         }
         let since = core.now;
         if barrier <= executed {
@@ -306,7 +306,7 @@ impl Reads {
         let pending = PendingQuery { from, query, barrier, since };
         self.push(pending, max_bytes).map_err(|pending| {
             reject_query(from, &pending.query, out);
-            Reject::NotReady
+            DropReason::NotReady
         })
     }
 
@@ -379,7 +379,7 @@ impl Reads {
             }
             Query::Refusal(key, first) => {
                 if !core.executor.has_key(from.client, &key) {
-                    out.reply(from, ToClient::Refused(epoch, first, Refusal::Unlisted));
+                    out.reply(from, ToClient::Refused(epoch, first, SessionRefusal::Unlisted));
                 }
             }
         }

@@ -2,13 +2,14 @@
 //!
 //! For each stream, the replica keeps only a position in the history and a **credit**: the bytes
 //! that it may still send. The stream's **pages** of events come from the history in the state, so
-//! a slow client costs no memory. The client opens a stream with a **grant** of credit, and sends
-//! further grants to say how far it has got and how many more bytes it will take. Both sides count
-//! the bytes since the stream began, as TCP does, so a duplicate grant gives no extra credit.
+//! a slow client costs no memory. The client opens a stream with a **credit message**, and sends
+//! further credit messages to say how far it has got and how many more bytes it will take. Both
+//! sides count the bytes since the stream began, as TCP does, so a duplicate credit message gives
+//! no extra credit.
 //!
 //! The event loop makes cheap pages itself. Expensive pages are **deferred** to a worker thread,
 //! and the replica does not learn where they end. So a deferred page uses up all credit, and the
-//! stream pauses until the client's next grant names the new position.
+//! stream pauses until the client's next credit message names the new position.
 //!
 //! Pages are not paid from the budget for the client's requests. Otherwise watches that catch up
 //! would use it up, and the client's lease renewals would wait until it has lost its locks.
@@ -22,8 +23,10 @@ use crate::core::Core;
 use crate::deferred::DeferredAnswer;
 use quorate_core::types::{ClientId, ClientProcess, Instant, RateLimit, RequestNumber, Span};
 use quorate_core::wire::{self, Blob, List};
-use quorate_message::stream::{Grant, MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent};
-use quorate_message::{Reject, ToClient};
+use quorate_message::stream::{
+    MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent, WatchCredit,
+};
+use quorate_message::{DropReason, ToClient};
 use quorate_state::KeyRange;
 use quorate_state::stream::{Position, Topic, TopicChanges};
 use quorate_state::work::Work;
@@ -51,8 +54,8 @@ const INLINE_RESERVE: Span = Span::milliseconds(250);
 const WORK_PER_CREDIT: u64 = 8;
 
 /// The rate limit for a client's pages of watch events, as the minimum average time between two of
-/// them. A page that directly answers the client's grant (its flow-control message) is exempt. No
-/// events are lost by this limit: a delayed page just carries more of them.
+/// them. A page that directly answers the client's credit message is exempt. No events are lost by
+/// this limit: a delayed page just carries more of them.
 const PAGE_INTERVAL: Span = Span::microseconds(250);
 
 /// The send times of rate-limited pages are rounded up to a multiple of this interval, so that many
@@ -95,11 +98,10 @@ struct Stream {
     /// Whether the client has chosen this replica to send large events in full. Otherwise we send
     /// only their digests, because the client gets the full events from other replicas (RD-13).
     is_carrier: bool,
-    /// When the client's last grant (its flow-control message) arrived; none if the client has
-    /// cancelled the stream.
+    /// When the client's last credit message arrived; none if the client has cancelled the stream.
     granted: Option<Instant>,
-    /// Whether we have yet to answer the client's last grant. Each grant is answered with a page,
-    /// even if that page is empty.
+    /// Whether we have yet to answer the client's last credit message. Each credit message is
+    /// answered with a page, even if that page is empty.
     owes_page: bool,
     /// Whether a page that we left to the worker thread may still be on its way to the client.
     /// Later pages must not overtake it.
@@ -117,8 +119,8 @@ pub(super) struct Streams {
     /// Finds the streams that wait for a changed key. Each stream has one entry, which lists no
     /// keys while the stream is not allowed to send more bytes.
     ///
-    /// The entry also has the timestamp of the client's last grant (its flow-control message). We
-    /// use that to find the streams that have expired because their client sends no more grants.
+    /// The entry also has the timestamp of the client's last credit message. We use that to find
+    /// the streams that have expired because their client sends no more credit messages.
     pub(super) index: Watches<StreamKey>,
     usage: BTreeMap<ClientId, Usage>,
     total: Usage,
@@ -150,8 +152,8 @@ impl Streams {
     /// Whether a woken stream may send a page now. If not, it is woken again when it may.
     ///
     /// Pages of events are rate-limited, because one write can wake all streams of a client. The
-    /// exception is the page that answers a grant (the client's flow-control message), because the
-    /// grant was already charged to the client's budget for messages (LI-2).
+    /// exception is the page that answers a credit message, because the credit message was already
+    /// charged to the client's budget for messages (LI-2).
     fn take_turn(&mut self, key: StreamKey, stream: &mut Stream, now: Instant) -> bool {
         if stream.turn.is_none() && !stream.owes_page {
             let rate = &mut self.rates.entry(key.0.client).or_default().pages;
@@ -178,8 +180,13 @@ impl Streams {
         self.rates.entry(client).or_default().inline_work.charge(now, cost);
     }
 
-    fn grant(&mut self, from: ClientProcess, grant: Grant, now: Instant) -> Result<(), Reject> {
-        let Grant { stream: id, topic, from: position, spent, credit, is_carrier } = grant;
+    fn grant(
+        &mut self,
+        from: ClientProcess,
+        grant: WatchCredit,
+        now: Instant,
+    ) -> Result<(), DropReason> {
+        let WatchCredit { stream: id, topic, from: position, spent, credit, is_carrier } = grant;
         let key = (from, id.watch);
         if !self.all.contains_key(&key) {
             self.reserve(from.client, &topic)?;
@@ -199,10 +206,10 @@ impl Streams {
         });
 
         // A stream's position only moves forward. To get lost pages again, the client restarts the
-        // stream with a higher `restarts` counter. We then ignore grants that still have the old
-        // counter.
+        // stream with a higher `restarts` counter. We then ignore credit messages that still have
+        // the old counter.
         if id.restarts < stream.id.restarts {
-            return Err(Reject::Duplicate);
+            return Err(DropReason::Duplicate);
         }
         if id.restarts > stream.id.restarts {
             stream.id = id;
@@ -236,11 +243,11 @@ impl Streams {
         }
     }
 
-    fn reserve(&mut self, client: ClientId, topic: &Topic) -> Result<(), Reject> {
+    fn reserve(&mut self, client: ClientId, topic: &Topic) -> Result<(), DropReason> {
         let bytes = wire::size(topic);
         let own = self.usage.get(&client).copied().unwrap_or_default();
         if !own.has_room(bytes, LIMIT_EACH) || !self.total.has_room(bytes, LIMIT) {
-            return Err(Reject::NotReady);
+            return Err(DropReason::NotReady);
         }
         for usage in [self.usage.entry(client).or_default(), &mut self.total] {
             *usage = Usage { streams: usage.streams + 1, bytes: usage.bytes + bytes };
@@ -260,7 +267,8 @@ impl Streams {
     }
 
     /// Takes out the next stream to examine, with the time at which its client last granted it
-    /// credit. Forgets the streams that were cancelled, or have expired for lack of such grants.
+    /// credit. Forgets the streams that were cancelled, or have expired for lack of such credit
+    /// messages.
     fn take_woken(&mut self, now: Instant) -> Option<(StreamKey, Stream, Instant)> {
         loop {
             let key = self.index.take_woken()?;
@@ -297,18 +305,18 @@ type Awaited = Option<Vec<KeyRange>>;
 const AWAITS_GRANT: Awaited = Some(Vec::new());
 
 impl Reads {
-    pub(crate) fn on_grant(
+    pub(crate) fn on_credit(
         &mut self,
         from: ClientProcess,
-        grant: Grant,
+        grant: WatchCredit,
         core: &Core,
         out: &mut Effects,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let stream = grant.stream;
         let spent = grant.spent;
         let position = grant.from;
         let result = self.streams.grant(from, grant, core.now);
-        if result == Err(Reject::NotReady) {
+        if result == Err(DropReason::NotReady) {
             // We have no room for another stream, so we refuse it. If enough replicas refuse, the
             // client fetches the events with requests that go through consensus instead (RD-8).
             let epoch = core.epoch.number();
@@ -364,10 +372,10 @@ impl Reads {
         let max_bytes = stream.limit.saturating_sub(spent).min(core.epoch.parameters.result_bytes);
         if max_bytes == 0 {
             // The client's flow control allows us to send no more events. We still answer each of
-            // its grants (flow-control messages) with an empty page, whose position shows the
-            // client whether it has missed a page. If a page from the worker thread may be on its
-            // way, the empty page must go through the worker, too. Otherwise it could arrive first,
-            // and the client would think the earlier page lost.
+            // its credit messages with an empty page, whose position shows the client whether it
+            // has missed a page. If a page from the worker thread may be on its way, the empty page
+            // must go through the worker, too. Otherwise it could arrive first, and the client
+            // would think the earlier page lost.
             if owes_page && stream.is_deferred {
                 out.defer_answer(DeferredAnswer::page(to, move || (Work(0), empty)));
             } else if owes_page {
@@ -382,7 +390,7 @@ impl Reads {
         let Some((changes, work)) = inline else {
             // We leave this page to the worker thread, and will not learn at which event it ends,
             // so we cannot continue after it. We therefore count all of the stream's flow-control
-            // credit as spent. That pauses the stream until the client's next grant of credit,
+            // credit as spent. That pauses the stream until the client's next credit message,
             // which also tells us the new position.
             stream.spent = spent.saturating_add(MAX_CREDIT);
             stream.is_deferred = true;
@@ -399,9 +407,9 @@ impl Reads {
             return (AWAITS_GRANT, if may_work_inline { MAX_INLINE_WORK } else { Work(0) });
         };
         let mut page = fill_page(empty, changes.as_ref(), is_carrier);
-        // An empty page that only answers the client's grant (its flow-control message) uses none
-        // of the granted bytes. Otherwise the client would send another grant to replace those
-        // bytes, we would answer that one, too, and the exchange would never end.
+        // An empty page that only answers the client's credit message uses none of the granted
+        // bytes. Otherwise the client would send another credit message to replace those bytes, we
+        // would answer that one, too, and the exchange would never end.
         if !owes_page || !page.events.is_empty() {
             page.spent = spent.saturating_add(page.cost().max(work.0 / WORK_PER_CREDIT));
         }
@@ -472,9 +480,9 @@ mod invariants {
 mod tests {
     use super::*;
 
-    fn grant(watch: u64, key_bytes: usize) -> Grant {
+    fn grant(watch: u64, key_bytes: usize) -> WatchCredit {
         let keys = KeyRange { from: vec![0; key_bytes].into(), until: None };
-        Grant {
+        WatchCredit {
             stream: StreamId { watch: RequestNumber(watch), restarts: 0 },
             topic: Topic { keys, previous: List::default(), reports_revisions: false },
             from: Position::after(1),

@@ -1,8 +1,8 @@
 //! Tentative replies, which save a distant client one message delay (TE-1 to TE-5).
 //!
-//! A batch can no longer change once a quorum has *sent* commits for it. So when a replica sends its
-//! commit, it also tells the clients what their results will be. A client counts these replies as a
-//! replica counts commits, and need not wait until the commits have crossed the network.
+//! A batch can no longer change once a quorum has *sent* commits for it. So when a replica sends
+//! its commit, it also tells the clients what their results will be. A client counts these replies
+//! as a replica counts commits, and need not wait until the commits have crossed the network.
 //!
 //! | message delay | between the replicas | to the client |
 //! | --- | --- | --- |
@@ -13,13 +13,13 @@
 //! | 5 | | final replies: `f + 1` are a result |
 //!
 //! The batch may still be replaced if too few others commit it, and the real state is never rolled
-//! back. So the results come from a **shadow**: a copy of the state that runs a few batches ahead,
-//! and is simply dropped if it has guessed wrong. A copy shares almost all its memory with the real
-//! state.
+//! back. So the results come from a **speculative state**: a copy of the state that runs a few
+//! batches ahead, and is simply dropped if it has guessed wrong. A copy shares almost all its
+//! memory with the real state.
 //!
-//! The shadow executes one batch at a time, in a [`Chore`] (a background task) on another thread.
-//! Otherwise a heavy batch would block the event loop twice, once for the shadow and once for the
-//! real state, and delay votes and timers each time.
+//! The speculative state executes one batch at a time, in a [`Chore`] (a background task) on
+//! another thread. Otherwise a heavy batch would block the event loop twice, once for the
+//! speculative state and once for the real state, and delay votes and timers each time.
 
 use crate::core::Core;
 use crate::{Chore, Effects, Input};
@@ -45,24 +45,24 @@ const RESERVE: Span = Span::seconds(1);
 
 /// A copy of the state that has executed batches which are not decided yet.
 #[derive(Clone)]
-struct Shadow {
+struct SpeculativeState {
     executor: Executor,
-    /// The epoch and view in which the replica has signed a commit for each batch that the shadow
-    /// has executed.
+    /// The epoch and view in which the replica has signed a commit for each batch that the
+    /// speculative state has executed.
     epoch: Epoch,
     view: View,
     /// The hash chain of executed batches, at the time of the copy and after each batch since.
     /// Comparing it with the real state's chain shows whether both have executed the same batches.
     chains: BTreeMap<Seq, Digest>,
-    /// The shadow is dropped once the real state has executed this sequence number. A long-lived
-    /// copy would keep all the data in memory that the real state has overwritten since.
+    /// The speculative state is dropped once the real state has executed this sequence number. A
+    /// long-lived copy would keep all the data in memory that the real state has overwritten since.
     expires: Seq,
 }
 
-impl Shadow {
-    fn of(real: &Executor, epoch: Epoch, view: View) -> Shadow {
+impl SpeculativeState {
+    fn of(real: &Executor, epoch: Epoch, view: View) -> SpeculativeState {
         let interval = real.configuration().parameters.checkpoint_interval;
-        Shadow {
+        SpeculativeState {
             executor: real.clone(),
             epoch,
             view,
@@ -71,8 +71,8 @@ impl Shadow {
         }
     }
 
-    /// Whether the shadow is still usable: it has not expired, and it equals the real state plus
-    /// further batches for which this replica has sent commits in this view (TE-4).
+    /// Whether the speculative state is still usable: it has not expired, and it equals the real
+    /// state plus further batches for which this replica has sent commits in this view (TE-4).
     fn continues(&self, real: &Executor, epoch: Epoch, view: View) -> bool {
         self.epoch == epoch
             && self.view == view
@@ -80,7 +80,7 @@ impl Shadow {
             && self.chains.get(&real.executed()) == Some(&real.agreed().chain)
     }
 
-    fn execute(mut self, digest: Digest, batch: Option<Batch>) -> ShadowOutcome {
+    fn execute(mut self, digest: Digest, batch: Option<Batch>) -> SpeculationOutcome {
         let executed = self.executor.execute(digest, batch.as_ref());
         self.chains.insert(self.executor.executed(), self.executor.agreed().chain);
 
@@ -93,52 +93,52 @@ impl Shadow {
             ReplyOutcome::Executed(result) => result.len() <= SMALL_BYTES,
             ReplyOutcome::Refused(_) => false,
         });
-        ShadowOutcome { shadow: self, work: executed.work, answers }
+        SpeculationOutcome { speculative: self, work: executed.work, answers }
     }
 }
 
-/// A shadow (the speculative copy of the state) after it has executed one more batch, together with
-/// the results of that batch.
+/// A speculative state after it has executed one more batch, together with the results of that
+/// batch.
 #[derive(Clone)]
-pub struct ShadowOutcome {
-    shadow: Shadow,
+pub struct SpeculationOutcome {
+    speculative: SpeculativeState,
     work: Work,
     answers: Vec<OperationReply>,
 }
 
-impl fmt::Debug for ShadowOutcome {
+impl fmt::Debug for SpeculationOutcome {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "ShadowOutcome({:?})", self.shadow.executor.executed())
+        write!(out, "ShadowOutcome({:?})", self.speculative.executor.executed())
     }
 }
 
-/// Where the replica's only shadow (its speculative copy of the state) currently is.
+/// Where the replica's only speculative state currently is.
 #[derive(Default)]
-enum Place {
+enum Speculation {
     #[default]
-    Nowhere,
-    Here(Box<Shadow>),
+    Absent,
+    Idle(Box<SpeculativeState>),
     InChore,
-    /// A background task is executing a batch on the shadow. We no longer want that shadow, and
-    /// will drop it when the task returns it.
+    /// A background task is executing a batch on the speculative state. We no longer want that
+    /// speculative state, and will drop it when the task returns it.
     InAbandonedChore,
 }
 
-/// Sends clients early replies from the shadow, a copy of the state that executes batches before
-/// they are decided. Also measures whether early replies are worth their cost, which they are only
-/// if agreement is slow and this replica is nearly idle (TE-5).
+/// Sends clients early replies from the speculative state. Also measures whether early replies are
+/// worth their cost, which they are only if agreement is slow and this replica is nearly idle
+/// (TE-5).
 #[derive(Default)]
 pub(crate) struct Tentative {
-    place: Place,
+    speculation: Speculation,
     is_distant: bool,
     load: RateLimit,
-    /// The last batch whose work was added to `load`. Both the shadow and the real state execute
-    /// each batch, but its work must count only once.
+    /// The last batch whose work was added to `load`. Both the speculative state and the real state
+    /// execute each batch, but its work must count only once.
     counted_through: Seq,
 }
 
 impl Tentative {
-    fn pays(&self, now: Instant) -> bool {
+    fn is_worthwhile(&self, now: Instant) -> bool {
         self.is_distant && self.load.excess(now, RESERVE) == Span::ZERO
     }
 
@@ -166,24 +166,26 @@ impl Tentative {
         self.count_batch(seq, work, core.now);
     }
 
-    /// Lets the shadow (the speculative copy of the state) execute its next batch, if this replica
-    /// has signed a commit for that batch (TE-1).
-    pub(crate) fn advance_shadow(&mut self, core: &Core, out: &mut Effects) {
+    /// Lets the speculative state execute its next batch, if this replica has signed a commit for
+    /// that batch (TE-1).
+    pub(crate) fn speculate(&mut self, core: &Core, out: &mut Effects) {
         // A client treats its write as complete once it has enough tentative replies, so its later
         // reads must see the write. We therefore send such replies only while we may answer reads:
         // we must trust our state, and know which batches a read has to wait for (RD-3).
-        if !self.pays(core.now) {
-            return self.drop_shadow(out);
+        if !self.is_worthwhile(core.now) {
+            return self.drop_speculative_state(out);
         }
         let epoch = core.epoch.number();
         let view = core.views().current();
-        let next = match &self.place {
-            Place::InChore | Place::InAbandonedChore => return,
-            Place::Here(shadow) if shadow.continues(&core.executor, epoch, view) => {
-                shadow.executor.executed().next()
+        let next = match &self.speculation {
+            Speculation::InChore | Speculation::InAbandonedChore => return,
+            Speculation::Idle(speculative)
+                if speculative.continues(&core.executor, epoch, view) =>
+            {
+                speculative.executor.executed().next()
             }
-            Place::Here(_) | Place::Nowhere => {
-                self.drop_shadow(out);
+            Speculation::Idle(_) | Speculation::Absent => {
+                self.drop_speculative_state(out);
                 core.executed().next()
             }
         };
@@ -192,30 +194,35 @@ impl Tentative {
         assert_eq!(commit.view, view, "the slots are those of the current view");
         let batch = core.batches.get(commit.digest).cloned();
 
-        let shadow = match mem::replace(&mut self.place, Place::InChore) {
-            Place::Here(shadow) => *shadow,
+        let speculative = match mem::replace(&mut self.speculation, Speculation::InChore) {
+            Speculation::Idle(speculative) => *speculative,
             _ => {
                 // We count the cost of copying the state towards the load at which tentative
                 // replies are turned off. Otherwise a faulty primary could keep us busy copying, by
                 // invalidating one speculative copy after another.
                 self.count(core.executor.state().work_of_copy(), core.now);
-                Shadow::of(&core.executor, epoch, view)
+                SpeculativeState::of(&core.executor, epoch, view)
             }
         };
         out.chore(Chore::with_result(move || {
-            Input::Shadowed(Box::new(shadow.execute(commit.digest, batch)))
+            Input::Speculated(Box::new(speculative.execute(commit.digest, batch)))
         }));
     }
 
-    /// Sends clients the tentative results of a batch that was executed on the shadow, the
-    /// speculative copy of the state (TE-2).
-    pub(crate) fn on_shadowed(&mut self, outcome: ShadowOutcome, core: &Core, out: &mut Effects) {
-        let ShadowOutcome { shadow, work, answers } = outcome;
-        let seq = shadow.executor.executed();
+    /// Sends clients the tentative results of a batch that was executed on the speculative state
+    /// (TE-2).
+    pub(crate) fn on_speculated(
+        &mut self,
+        outcome: SpeculationOutcome,
+        core: &Core,
+        out: &mut Effects,
+    ) {
+        let SpeculationOutcome { speculative, work, answers } = outcome;
+        let seq = speculative.executor.executed();
         self.count_batch(seq, work, core.now);
 
-        let is_wanted = matches!(self.place, Place::InChore);
-        if is_wanted && seq > core.executed() && self.pays(core.now) {
+        let is_wanted = matches!(self.speculation, Speculation::InChore);
+        if is_wanted && seq > core.executed() && self.is_worthwhile(core.now) {
             for answer in answers {
                 // The reply names the view in which we signed our commits for the speculatively
                 // executed batches, even if we have left that view since. The client counts the
@@ -223,7 +230,7 @@ impl Tentative {
                 let reply = Reply {
                     client: answer.to.client,
                     number: answer.number,
-                    view: shadow.view,
+                    view: speculative.view,
                     seq: answer.seq,
                     operation: answer.operation,
                     outcome: answer.outcome,
@@ -234,23 +241,23 @@ impl Tentative {
                 // because the result also depends on the decided batches before them. The last of
                 // those decisions might rely on our own commit, and a crash could still erase that
                 // commit.
-                out.reply(answer.to, ToClient::Tentative(reply, shadow.epoch));
+                out.reply(answer.to, ToClient::Tentative(reply, speculative.epoch));
             }
         }
 
-        self.place = Place::Here(Box::new(shadow));
+        self.speculation = Speculation::Idle(Box::new(speculative));
         if !is_wanted {
-            self.drop_shadow(out);
+            self.drop_speculative_state(out);
         }
     }
 
-    fn drop_shadow(&mut self, out: &mut Effects) {
-        self.place = match mem::take(&mut self.place) {
-            Place::Nowhere => Place::Nowhere,
-            Place::InChore | Place::InAbandonedChore => Place::InAbandonedChore,
-            Place::Here(shadow) => {
-                out.chore(Chore::free(shadow));
-                Place::Nowhere
+    fn drop_speculative_state(&mut self, out: &mut Effects) {
+        self.speculation = match mem::take(&mut self.speculation) {
+            Speculation::Absent => Speculation::Absent,
+            Speculation::InChore | Speculation::InAbandonedChore => Speculation::InAbandonedChore,
+            Speculation::Idle(speculative) => {
+                out.chore(Chore::free(speculative));
+                Speculation::Absent
             }
         };
     }
@@ -265,17 +272,17 @@ mod invariants {
     impl Invariants for Tentative {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Tentative {
-                counted: place;
+                counted: speculation;
                 fixed: is_distant, load, counted_through;
             });
-            if let Place::Here(shadow) = place {
+            if let Speculation::Idle(speculative) = speculation {
                 // `chains` has one entry for the copied state, and one for each batch executed on
                 // the copy. The copy is dropped once the real state has advanced by a checkpoint
                 // interval (at most one window of sequence numbers), and it runs at most another
                 // window ahead.
                 inspection.at_most(
-                    "batches of the shadow",
-                    shadow.chains.len(),
+                    "batches of the speculative state",
+                    speculative.chains.len(),
                     2 * inspection.scale.window + 1,
                 );
             }

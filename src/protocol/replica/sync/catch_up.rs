@@ -16,7 +16,7 @@ use crate::{Effects, To};
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_message::transport::SMALL_BYTES;
 use quorate_message::{
-    CommitCertificate, Fetch, Marker, PeerMessage, Reject, SlotStatus, StatusMessage, Verified,
+    CommitCertificate, DropReason, Fetch, Marker, PeerMessage, SlotStatus, StatusMessage, Verified,
 };
 use std::collections::BTreeMap;
 
@@ -31,16 +31,16 @@ impl Synchroniser {
         fetch: Fetch,
         core: &Core,
         out: &mut Effects,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         match fetch {
             Fetch::Batch(digest) => {
-                let batch = core.batches.get(digest).cloned().ok_or(Reject::NotHere)?;
+                let batch = core.batches.get(digest).cloned().ok_or(DropReason::NotHere)?;
                 out.answer(from, vec![PeerMessage::Batch(batch)]);
             }
             Fetch::Proposal(view, seq) => {
                 let slot = core.views().slot(seq).filter(|_| core.views().current() == view);
                 let message = slot.and_then(|slot| core.batches.proposal_message(slot));
-                out.answer(from, vec![message.ok_or(Reject::NotHere)?]);
+                out.answer(from, vec![message.ok_or(DropReason::NotHere)?]);
             }
             // We have deleted the batches up to our stable checkpoint. Its certificate tells the
             // peer to fetch the state instead.
@@ -50,7 +50,7 @@ impl Synchroniser {
             Fetch::Decided(start) => {
                 let messages = decided_from(start, core);
                 if messages.is_empty() {
-                    return Err(Reject::NotHere);
+                    return Err(DropReason::NotHere);
                 }
                 out.answer(from, messages);
             }
@@ -64,8 +64,8 @@ impl Synchroniser {
             }
             // With this fetch, the primary asks for client requests that we have announced to it.
             // The caller answers it from the mempool, so there is nothing to send here.
-            Fetch::Offered(..) => return Err(Reject::NotHere),
-            Fetch::NewView(_) | Fetch::Stable(_) => return Err(Reject::NotHere),
+            Fetch::Offered(..) => return Err(DropReason::NotHere),
+            Fetch::NewView(_) | Fetch::Stable(_) => return Err(DropReason::NotHere),
             Fetch::Part(seq, path, since, bytes) => {
                 self.send_part(from, WantedPart { seq, path, since, bytes }, core, out)
             }

@@ -109,7 +109,7 @@ impl LentStates {
         for (borrower, loan) in &self.loans {
             if let Borrower::Clients(_, occupant) = *borrower {
                 let Loan { seq, lent_at, asked_at, .. } = *loan;
-                places.push(Place { seq, occupant, lent_at, asked_at });
+                places.push(ClientSlot { seq, occupant, lent_at, asked_at });
             }
         }
         if let Some(shared) = places.iter().find(|place| place.seq == seq) {
@@ -139,14 +139,14 @@ impl LentStates {
 
 /// One of the states that are kept for clients.
 #[derive(Clone, Copy)]
-struct Place {
+struct ClientSlot {
     seq: Seq,
     occupant: ClientId,
     lent_at: Instant,
     asked_at: Instant,
 }
 
-impl Place {
+impl ClientSlot {
     fn borrower(self) -> Borrower {
         Borrower::Clients(self.seq, self.occupant)
     }
@@ -155,9 +155,9 @@ impl Place {
 /// Among the states that we keep for this client, finds one whose download seems to be finished. We
 /// have to guess, because clients never report the end of a download. We keep only a few states, so
 /// a client's finished downloads could otherwise leave no room for its next one.
-fn finished_download(places: &[Place], client: ClientId, now: Instant) -> Option<Place> {
+fn finished_download(places: &[ClientSlot], client: ClientId, now: Instant) -> Option<ClientSlot> {
     let own = || places.iter().filter(|place| place.occupant == client);
-    let is_finished = |place: &&Place| {
+    let is_finished = |place: &&ClientSlot| {
         let has_successor = own().any(|other| other.lent_at > place.asked_at);
         has_successor || now.since(place.asked_at) >= MAX_OWN_PAUSE
     };
@@ -167,9 +167,9 @@ fn finished_download(places: &[Place], client: ClientId, now: Instant) -> Option
 /// Chooses which state of another client to drop, to make room for the download of `client`.
 /// Another client loses a state if it occupies all places, or if we have kept that state for at
 /// least `CLIENT_TURN`. We prefer to drop the later state, because less of its download is lost.
-fn place_to_take(places: &[Place], client: ClientId, now: Instant) -> Option<Place> {
+fn place_to_take(places: &[ClientSlot], client: ClientId, now: Instant) -> Option<ClientSlot> {
     let has_all_places = |occupant| places.iter().all(|place| place.occupant == occupant);
-    let must_yield = |place: &Place| {
+    let must_yield = |place: &ClientSlot| {
         let has_had_its_turn = now.since(place.lent_at) >= CLIENT_TURN;
         place.occupant != client && (has_all_places(place.occupant) || has_had_its_turn)
     };

@@ -100,7 +100,7 @@ struct Request {
 }
 
 #[derive(Default)]
-struct Source {
+struct PeerDownloads {
     open: Vec<Request>,
     expected_bytes: Option<usize>,
     /// When a response, a proposal or a piece of a large message last arrived.
@@ -117,7 +117,7 @@ struct Source {
     proposed: Seq,
 }
 
-impl Source {
+impl PeerDownloads {
     fn remember(&mut self, response_time: Span, now: Instant) {
         self.response_time = response_time;
         self.remembered_until = now.plus(response_time.times(MEMORY_FACTOR));
@@ -158,7 +158,7 @@ struct Patience {
 }
 
 impl Patience {
-    fn late_at(self, source: &Source, request: &Request) -> Instant {
+    fn late_at(self, source: &PeerDownloads, request: &Request) -> Instant {
         let asked = request.asked;
         if !request.is_awaited {
             return asked;
@@ -171,7 +171,7 @@ impl Patience {
 pub(crate) struct Sources {
     patience: Patience,
     members: Committee,
-    sources: BTreeMap<ReplicaId, Source>,
+    sources: BTreeMap<ReplicaId, PeerDownloads>,
     shares: [TimeShares; KINDS.len()],
     /// The moment up to which `shares`, the account of how long we have waited for each peer, has
     /// been updated.
@@ -493,9 +493,9 @@ mod invariants {
         }
     }
 
-    impl Invariants for Source {
+    impl Invariants for PeerDownloads {
         fn check_invariants(&self, inspection: &mut Inspection) {
-            fields!(inspection, self => Source {
+            fields!(inspection, self => PeerDownloads {
                 counted: open;
                 fixed: expected_bytes, delivered_at, piece_at, proposal_at, response_time, remembered_until, proposed;
             });

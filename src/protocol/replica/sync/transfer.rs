@@ -16,7 +16,7 @@ use crate::deferred::DeferredAnswer;
 use crate::{Chore, Effects, Notice, To};
 use quorate_core::types::{Committee, Instant, ReplicaId, Seq};
 use quorate_message::parameters;
-use quorate_message::{CheckpointCertificate, Fetch, PeerMessage, Reject, Verified};
+use quorate_message::{CheckpointCertificate, DropReason, Fetch, PeerMessage, Verified};
 use quorate_state::tree::{Cuts, Part, PartError, Path, Tree, TreeDownload};
 use std::collections::BTreeSet;
 
@@ -116,7 +116,7 @@ impl Transfer {
         path: &Path,
         part: &Part,
         members: Committee,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let accepted = self.assembly.missing_in(path, part, PART_BYTES).and_then(|missing| {
             missing.into_iter().try_for_each(|(path, part)| self.assembly.accept(&path, part))
         });
@@ -125,10 +125,10 @@ impl Transfer {
                 self.cuts.on_part(&self.assembly, members, from, path, part);
                 Ok(())
             }
-            Err(PartError::Unrequested) => Err(Reject::Unrequested),
+            Err(PartError::Unrequested) => Err(DropReason::Unrequested),
             Err(_) => {
                 self.excluded.insert(from);
-                Err(Reject::WrongPart)
+                Err(DropReason::WrongPart)
             }
         }
     }
@@ -201,14 +201,14 @@ impl Synchroniser {
         part: Part,
         core: &Core,
         out: &mut Effects,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let bytes = part.encoded_bytes();
         if !self.on_response(from, &Download::Part(seq, path.clone()), bytes, core) {
-            return Err(Reject::Unrequested);
+            return Err(DropReason::Unrequested);
         }
         let result = match self.transfer.as_mut().filter(|transfer| transfer.target.seq() == seq) {
             Some(transfer) => transfer.add_part(from, &path, &part, core.epoch.committee()),
-            None => Err(Reject::Unrequested),
+            None => Err(DropReason::Unrequested),
         };
 
         // A correct peer cuts a part short if the next values in the tree are large. We will
@@ -232,14 +232,14 @@ impl Synchroniser {
         seq: Seq,
         core: &Core,
         out: &mut Effects,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let is_declined = |download: &_| matches!(download, Download::Part(of, _) if *of == seq);
         self.sources.on_declined(from, is_declined, core.now);
         let transfer = self
             .transfer
             .as_mut()
             .filter(|transfer| transfer.target.seq() == seq)
-            .ok_or(Reject::Unrequested)?;
+            .ok_or(DropReason::Unrequested)?;
         transfer.excluded.insert(from);
         let is_gone = transfer.excluded.len() + 1 >= core.epoch.committee().size();
         if is_gone && core.states.best().is_none_or(|best| best.seq() <= seq) {

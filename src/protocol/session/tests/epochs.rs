@@ -114,11 +114,14 @@ fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
     let (mut client, _) = TestClient::with_executed_operation();
     client.outgoing();
     for by in [0, 0, 1] {
-        assert_eq!(client.deliver(by, receipt(&epochs[2], by)), Err(Reject::OtherEpoch));
+        assert_eq!(client.deliver(by, receipt(&epochs[2], by)), Err(DropReason::OtherEpoch));
     }
     assert_eq!(asked_for_epoch_proofs(&mut client), [(one(0), 0), (one(1), 0)]);
     assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs)), Ok(()));
-    assert_eq!(client.deliver(1, epoch_proofs_message(&epoch_proofs)), Err(Reject::OldCertificate));
+    assert_eq!(
+        client.deliver(1, epoch_proofs_message(&epoch_proofs)),
+        Err(DropReason::OldCertificate)
+    );
     assert_eq!(client.wait_for_deadline(), Span(0), "the receipts are due again");
     assert_eq!(client.queries().len(), 4);
     for by in [0, 1, 2] {
@@ -133,12 +136,12 @@ fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
         let mut changed = read.clone();
         changed.epoch_proofs = wrong.to_vec().into();
         let verdict = authenticate(&verifier(4), &changed);
-        assert_eq!(verdict, Err(InvalidReceipt::Certificate(Reject::BadSignature)));
+        assert_eq!(verdict, Err(InvalidReceipt::Certificate(DropReason::BadSignature)));
     }
     let mut changed = read;
     changed.epoch_proofs.0.swap(0, 1);
     let verdict = authenticate(&verifier(4), &changed);
-    assert_eq!(verdict, Err(InvalidReceipt::EpochProofs(Reject::BadSignature)));
+    assert_eq!(verdict, Err(InvalidReceipt::EpochProofs(DropReason::BadSignature)));
 }
 
 /// CL-13: the members of the previous epoch may all be behind.
@@ -146,17 +149,18 @@ fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
 fn refusals_of_two_epochs_do_not_count_together() {
     let mut client = TestClient::new();
     client.submit(&["a"]);
-    let refusal = |epoch| ToClient::Refused(Epoch(epoch), RequestNumber(1), Refusal::Unlisted);
-    assert_eq!(client.deliver(2, refusal(1)), Err(Reject::OtherEpoch));
+    let refusal =
+        |epoch| ToClient::Refused(Epoch(epoch), RequestNumber(1), SessionRefusal::Unlisted);
+    assert_eq!(client.deliver(2, refusal(1)), Err(DropReason::OtherEpoch));
     assert_eq!(client.deliver(2, epoch_proofs_message(&chain(1).1)), Ok(()));
-    assert_eq!(client.deliver(3, refusal(0)), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(3, refusal(0)), Err(DropReason::OtherEpoch));
     for by in [0, 1, 2] {
         assert_eq!(client.outcomes(), []);
         assert_eq!(client.deliver(by, refusal(1)), Ok(()));
     }
     assert_eq!(
         client.only_outcome().1,
-        TicketOutcome::Unknown { declined: Some(Refusal::Unlisted) }
+        TicketOutcome::Unknown { declined: Some(SessionRefusal::Unlisted) }
     );
 }
 
@@ -168,12 +172,12 @@ fn receipts_of_two_epochs_do_not_count_together() {
     for by in [0, 1] {
         assert_eq!(client.deliver(by, receipt(&epochs[0], by)), Ok(()));
     }
-    assert_eq!(client.deliver(2, receipt(&epochs[1], 2)), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(2, receipt(&epochs[1], 2)), Err(DropReason::OtherEpoch));
     client.outgoing();
     assert_eq!(client.deliver(2, epoch_proofs_message(&epoch_proofs)), Ok(()));
     assert_eq!(client.wait_for_deadline(), Span(0));
     assert_eq!(client.queries(), [0, 1, 2, 3].map(|replica| (one(replica), 1)));
-    assert_eq!(client.deliver(3, receipt(&epochs[0], 3)), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(3, receipt(&epochs[0], 3)), Err(DropReason::OtherEpoch));
     for by in [0, 1, 2] {
         assert_eq!(client.outcomes(), []);
         assert_eq!(client.deliver(by, receipt(&epochs[1], by)), Ok(()));
@@ -197,31 +201,38 @@ fn forged_epoch_proofs_are_rejected() {
     let skipping = epoch_proof_at(skipping.start, &epochs[0], &skipping);
 
     let (mut client, _) = TestClient::with_executed_operation();
-    assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs)), Err(Reject::Unrequested));
-    assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Err(Reject::OtherEpoch));
+    assert_eq!(
+        client.deliver(0, epoch_proofs_message(&epoch_proofs)),
+        Err(DropReason::Unrequested)
+    );
+    assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Err(DropReason::OtherEpoch));
     let forgeries = [
         (
             "wrong order",
             vec![epoch_proofs[1].clone(), epoch_proofs[0].clone()],
-            Reject::BadSignature,
+            DropReason::BadSignature,
         ),
-        ("first link missing", vec![epoch_proofs[1].clone()], Reject::BadSignature),
-        ("start is not the certificate's number", vec![later], Reject::BadEpochProof),
-        ("too few signatures", vec![two_signers], Reject::BadCertificate),
-        ("configuration of another state", vec![other_state], Reject::BadEpochProof),
-        ("not the next epoch", vec![skipping], Reject::BadEpochProof),
-        ("no links", vec![], Reject::OldCertificate),
-        ("too many links", vec![epoch_proofs[0].clone(); MAX_EPOCH_PROOFS + 1], Reject::TooLarge),
+        ("first link missing", vec![epoch_proofs[1].clone()], DropReason::BadSignature),
+        ("start is not the certificate's number", vec![later], DropReason::BadEpochProof),
+        ("too few signatures", vec![two_signers], DropReason::BadCertificate),
+        ("configuration of another state", vec![other_state], DropReason::BadEpochProof),
+        ("not the next epoch", vec![skipping], DropReason::BadEpochProof),
+        ("no links", vec![], DropReason::OldCertificate),
+        (
+            "too many links",
+            vec![epoch_proofs[0].clone(); MAX_EPOCH_PROOFS + 1],
+            DropReason::TooLarge,
+        ),
     ];
     for (what, forged, reject) in forgeries {
         assert_eq!(client.deliver(0, epoch_proofs_message(&forged)), Err(reject), "{what}");
         // Each query allows one answer.
         assert_eq!(
             client.deliver(0, epoch_proofs_message(&epoch_proofs)),
-            Err(Reject::Unrequested)
+            Err(DropReason::Unrequested)
         );
         client.wait(Span(100));
-        assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Err(Reject::OtherEpoch));
+        assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Err(DropReason::OtherEpoch));
     }
     assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs)), Ok(()));
 }
@@ -231,7 +242,7 @@ fn long_chain_is_requested_in_parts() {
     let (epochs, epoch_proofs) = chain(MAX_EPOCH_PROOFS as u64 + 1);
     let (mut client, _) = TestClient::with_executed_operation();
     let last = epochs.last().expect("an epoch");
-    assert_eq!(client.deliver(0, receipt(last, 0)), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(0, receipt(last, 0)), Err(DropReason::OtherEpoch));
     assert_eq!(asked_for_epoch_proofs(&mut client), [(one(0), 0)]);
     assert_eq!(client.deliver(0, epoch_proofs_message(&epoch_proofs[..MAX_EPOCH_PROOFS])), Ok(()));
     assert_eq!(asked_for_epoch_proofs(&mut client), [(one(0), MAX_EPOCH_PROOFS as u64)]);
@@ -246,15 +257,15 @@ fn replica_whose_proofs_were_overtaken_is_asked_for_the_rest() {
     let (mut client, _) = TestClient::with_executed_operation();
     let last = epochs.last().expect("an epoch");
     for from in [0, 1] {
-        assert_eq!(client.deliver(from, receipt(last, from)), Err(Reject::OtherEpoch));
+        assert_eq!(client.deliver(from, receipt(last, from)), Err(DropReason::OtherEpoch));
     }
     let first = epoch_proofs_message(&epoch_proofs[..MAX_EPOCH_PROOFS]);
     assert_eq!(client.deliver(0, first.clone()), Ok(()));
     client.outgoing();
 
-    assert_eq!(client.deliver(1, first.clone()), Err(Reject::OldCertificate));
+    assert_eq!(client.deliver(1, first.clone()), Err(DropReason::OldCertificate));
     assert_eq!(asked_for_epoch_proofs(&mut client), [(one(1), MAX_EPOCH_PROOFS as u64)]);
-    assert_eq!(client.deliver(1, first), Err(Reject::OldCertificate));
+    assert_eq!(client.deliver(1, first), Err(DropReason::OldCertificate));
     assert_eq!(asked_for_epoch_proofs(&mut client), [], "it cannot keep the client asking");
 }
 
@@ -264,7 +275,7 @@ fn unanswered_query_for_epoch_proofs_is_repeated_once_per_interval() {
     let (mut client, _) = TestClient::with_executed_operation();
     for (pause, expected) in [(Span(0), 1), (Span(99), 0), (Span(1), 1), (Span(50), 0)] {
         client.wait(pause);
-        assert_eq!(client.deliver(0, receipt(&epochs[1], 0)), Err(Reject::OtherEpoch));
+        assert_eq!(client.deliver(0, receipt(&epochs[1], 0)), Err(DropReason::OtherEpoch));
         assert_eq!(asked_for_epoch_proofs(&mut client).len(), expected, "after {pause:?}");
     }
 }
@@ -298,7 +309,7 @@ fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
     let last = sign_for(CHECKPOINT);
     let forged = sign_for(CHECKPOINT.next());
     assert!(authenticate(&verifier(4), &forged).is_ok());
-    let refusal = InvalidReceipt::Certificate(Reject::ContradictsClusterFile);
+    let refusal = InvalidReceipt::Certificate(DropReason::ContradictsClusterFile);
     assert_eq!(authenticate(&current, &forged), Err(refusal));
     for (verifier, end) in [(verifier(4), None), (current, Some(CHECKPOINT))] {
         assert_eq!(authenticate(&verifier, &last).expect("valid").epoch_end, end);
@@ -311,7 +322,7 @@ fn session_starts_in_the_latest_epoch_of_its_file() {
     let mut client = TestClient::with_verified(genesis_with(&epoch_proofs), SETTINGS);
     assert_eq!(client.primary(), epochs[2].primary);
     client.request_receipt();
-    assert_eq!(client.deliver(0, receipt(&epochs[0], 0)), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(0, receipt(&epochs[0], 0)), Err(DropReason::OtherEpoch));
     assert_eq!(client.deliver(0, receipt(&epochs[2], 0)), Ok(()));
 }
 
@@ -323,12 +334,12 @@ fn streams_of_different_epochs_do_not_count_together() {
     let earlier = page(1, &[(2, "a")], 2);
     let later = Page { epoch: Epoch(1), ..earlier.clone() };
     client.stream(0, earlier.clone());
-    assert_eq!(client.deliver(1, ToClient::Page(later.clone())), Err(Reject::OtherEpoch));
+    assert_eq!(client.deliver(1, ToClient::Page(later.clone())), Err(DropReason::OtherEpoch));
     assert_eq!(client.deliver(1, epoch_proofs_message(&epoch_proofs)), Ok(()));
     let stream = client.grants()[0].1.stream;
     assert_eq!(
         client.deliver(0, ToClient::Page(Page { stream, ..earlier })),
-        Err(Reject::OtherEpoch)
+        Err(DropReason::OtherEpoch)
     );
     client.stream(1, Page { stream, ..later.clone() });
     assert_eq!(client.progress(), None);

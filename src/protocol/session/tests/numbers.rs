@@ -145,12 +145,12 @@ fn ignores_expiry_of_answered_numbers() {
     client.submit(&["a", "b"]);
     client.deliver_replies(0..3, &executed(1, 1, "a", ""));
     for replica in 0..4 {
-        assert_eq!(client.deliver(replica, expired(1)), Err(Reject::Acknowledged));
+        assert_eq!(client.deliver(replica, expired(1)), Err(DropReason::Acknowledged));
     }
     assert_eq!(client.outcomes(), []);
 }
 
-/// A process that has submitted its first operation, and has not asked for `born` again.
+/// A process that has submitted its first operation, and has not asked for `valid_from` again.
 fn starting() -> TestClient {
     let mut client = TestClient::new();
     client.session.on_clock_stopped();
@@ -159,7 +159,7 @@ fn starting() -> TestClient {
 }
 
 impl TestClient {
-    /// Takes the outgoing messages, which must be one query for `born`.
+    /// Takes the outgoing messages, which must be one query for `valid_from`.
     fn query(&mut self) -> Nonce {
         let outgoing = self.outgoing();
         let [(Recipient::All, ClientMessage::Session(nonce))] = outgoing[..] else {
@@ -187,19 +187,19 @@ impl TestClient {
 /// CL-16, K1
 #[test]
 fn born_survives_a_faulty_and_a_lagging_replica() {
-    let born = |reports: &[(u64, u64)]| {
+    let valid_from = |reports: &[(u64, u64)]| {
         let mut client = starting();
         let nonce = client.query();
-        client.report(nonce, reports).pop().map(|(_, request)| request.session.born.0)
+        client.report(nonce, reports).pop().map(|(_, request)| request.session.valid_from.0)
     };
     let current = (100, 70);
     let lagging = (41, 40);
-    assert_eq!(born(&[current; 2]), None);
-    assert_eq!(born(&[current; 3]), Some(101));
-    assert_eq!(born(&[(u64::MAX, 0), current, current]), Some(101), "not in the future");
-    assert_eq!(born(&[(0, u64::MAX), current, current, current]), Some(101));
-    assert_eq!(born(&[(41, 0), lagging, current]), None, "too close to the floor");
-    assert_eq!(born(&[(41, 0), lagging, current, current]), Some(101));
+    assert_eq!(valid_from(&[current; 2]), None);
+    assert_eq!(valid_from(&[current; 3]), Some(101));
+    assert_eq!(valid_from(&[(u64::MAX, 0), current, current]), Some(101), "not in the future");
+    assert_eq!(valid_from(&[(0, u64::MAX), current, current, current]), Some(101));
+    assert_eq!(valid_from(&[(41, 0), lagging, current]), None, "too close to the floor");
+    assert_eq!(valid_from(&[(41, 0), lagging, current, current]), Some(101));
 }
 
 /// CL-16
@@ -213,7 +213,7 @@ fn query_is_repeated_and_old_responses_do_not_count() {
     let second = client.query();
     assert_eq!(client.report(first, &[(5, 2); 4]), []);
     let (to, request) = client.report(second, &[(9, 4); 4]).remove(0);
-    assert_eq!((to, request.session.born), (Recipient::One(ReplicaId(1)), Seq(10)));
+    assert_eq!((to, request.session.valid_from), (Recipient::One(ReplicaId(1)), Seq(10)));
 }
 
 /// K9
@@ -236,15 +236,15 @@ fn expiry_ends_sent_operations_and_the_others_use_a_later_session() {
     }
     assert_eq!(client.outcomes(), [], "one replica may be faulty");
     assert_eq!(client.deliver(1, expired(2)), Ok(()));
-    let unknown = TicketOutcome::Unknown { declined: Some(Refusal::Expired) };
+    let unknown = TicketOutcome::Unknown { declined: Some(SessionRefusal::Expired) };
     let expected: Vec<_> =
         (1..=WINDOW).map(|number| (Ticket::Submitted(number), unknown.clone())).collect();
     assert_eq!(client.outcomes(), expected);
     let nonce = client.query();
     assert_eq!(client.report(nonce, &[(0, 0); 3]), [], "that session has expired");
     let [(_, request)] = &client.report(nonce, &[(7, 4); 3])[..] else { panic!("not one request") };
-    assert_eq!((request.session.born, request.first.0), (Seq(8), WINDOW + 1));
-    assert_eq!(client.deliver(2, expired(WINDOW)), Err(Reject::Acknowledged), "a late report");
+    assert_eq!((request.session.valid_from, request.first.0), (Seq(8), WINDOW + 1));
+    assert_eq!(client.deliver(2, expired(WINDOW)), Err(DropReason::Acknowledged), "a late report");
 }
 
 /// CL-16
@@ -265,10 +265,10 @@ fn operation_after_a_pause_uses_the_born_that_was_chosen_in_advance() {
     client.wait_for_deadline();
     let open = client.query();
     client.submit(&["b"]);
-    assert_eq!(client.requests()[0].1.session.born, Seq(9));
+    assert_eq!(client.requests()[0].1.session.valid_from, Seq(9));
     client.report(open, &[(20, 1); 3]);
     client.submit(&["c"]);
-    assert_eq!(client.requests()[0].1.session.born, Seq(9), "a new session would end b");
+    assert_eq!(client.requests()[0].1.session.valid_from, Seq(9), "a new session would end b");
 }
 
 /// CL-16
@@ -288,5 +288,5 @@ fn only_an_idle_session_is_replaced() {
     assert_eq!(client.outgoing(), [], "it has nothing to send");
     client.submit(&["d"]);
     let nonce = client.query();
-    assert_eq!(client.report(nonce, &[(2, 1); 3])[0].1.session.born, Seq(3));
+    assert_eq!(client.report(nonce, &[(2, 1); 3])[0].1.session.valid_from, Seq(3));
 }

@@ -66,7 +66,7 @@ fn repeated_reply_counts_once() {
     client.submit(&["a"]);
     let reply = executed(1, 9, "a", "fine");
     client.deliver_replies([1], &reply);
-    assert_eq!(client.deliver(1, ToClient::Reply(reply)), Err(Reject::Duplicate));
+    assert_eq!(client.deliver(1, ToClient::Reply(reply)), Err(DropReason::Duplicate));
     assert_eq!(client.outcomes(), []);
 }
 
@@ -89,14 +89,14 @@ fn rejects_unrequested_and_oversized_replies() {
     client.submit(&["a"]);
     let reply = executed(1, 9, "a", "fine");
     let of_other_client = Reply { client: ClientId(1), ..reply.clone() };
-    assert_eq!(client.deliver(0, ToClient::Reply(of_other_client)), Err(Reject::NotFromAuthor));
+    assert_eq!(client.deliver(0, ToClient::Reply(of_other_client)), Err(DropReason::NotFromAuthor));
     let unknown = executed(2, 9, "a", "fine");
-    assert_eq!(client.deliver(0, ToClient::Reply(unknown)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, ToClient::Reply(unknown)), Err(DropReason::Unrequested));
     let large = executed(1, 9, "a", &"x".repeat(257));
-    assert_eq!(client.deliver(0, ToClient::Reply(large)), Err(Reject::TooLarge));
-    assert_eq!(client.deliver(4, ToClient::Reply(reply.clone())), Err(Reject::UnknownAuthor));
+    assert_eq!(client.deliver(0, ToClient::Reply(large)), Err(DropReason::TooLarge));
+    assert_eq!(client.deliver(4, ToClient::Reply(reply.clone())), Err(DropReason::UnknownAuthor));
     client.deliver_replies(0..3, &reply);
-    assert_eq!(client.deliver(3, ToClient::Reply(reply)), Err(Reject::Acknowledged));
+    assert_eq!(client.deliver(3, ToClient::Reply(reply)), Err(DropReason::Acknowledged));
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn abandoned_request_is_acknowledged_and_not_reported() {
     assert!(client.session.abandon(client.now, ticket));
     assert!(!client.session.abandon(client.now, ticket));
     let late = executed(1, 9, "a", "fine");
-    assert_eq!(client.deliver(0, ToClient::Reply(late)), Err(Reject::Acknowledged));
+    assert_eq!(client.deliver(0, ToClient::Reply(late)), Err(DropReason::Acknowledged));
     assert_eq!(client.session.next_deadline(), None);
     client.requests();
     client.submit(&["b"]);
@@ -190,12 +190,12 @@ fn rejects_replies_to_other_processes_sessions_and_keys() {
     let other_key = replica_key(0).public();
     let others = [
         SessionId::first(ProcessId(3)).digest_of(&key, b"a"),
-        SessionId { born: Seq(2), ..SESSION }.digest_of(&key, b"a"),
+        SessionId { valid_from: Seq(2), ..SESSION }.digest_of(&key, b"a"),
         SESSION.digest_of(&other_key, b"a"),
     ];
     for operation in others {
         let reply = ToClient::Reply(Reply { operation, ..executed(1, 9, "a", "other") });
-        assert_eq!(client.deliver(0, reply), Err(Reject::WrongDigest));
+        assert_eq!(client.deliver(0, reply), Err(DropReason::WrongDigest));
     }
 }
 
@@ -238,8 +238,8 @@ fn later_refusal_does_not_replace_execution() {
     for replica in 0..2 {
         client.deliver_replies([replica], &executed(1, 5, "a", "fine"));
         if replica == 0 {
-            let late = ToClient::Reply(refused(1, 9, "a", Refusal::Unlisted));
-            assert_eq!(client.deliver(replica, late), Err(Reject::Duplicate));
+            let late = ToClient::Reply(refused(1, 9, "a", SessionRefusal::Unlisted));
+            assert_eq!(client.deliver(replica, late), Err(DropReason::Duplicate));
         }
     }
     assert_eq!(client.only_outcome().1, TicketOutcome::Done(vec![done(5, "fine")]));
@@ -250,16 +250,16 @@ fn later_refusal_does_not_replace_execution() {
 fn refusal_to_queue_ends_wait_only_from_quorum() {
     let mut client = TestClient::new();
     client.submit(&["a"]);
-    let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted);
+    let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), SessionRefusal::Unlisted);
     for replica in 0..2 {
         assert_eq!(client.deliver(replica, refusal.clone()), Ok(()));
-        assert_eq!(client.deliver(replica, refusal.clone()), Err(Reject::Duplicate));
+        assert_eq!(client.deliver(replica, refusal.clone()), Err(DropReason::Duplicate));
     }
     let other = NO_ROOM;
     assert_eq!(client.deliver(2, ToClient::Refused(Epoch::FIRST, RequestNumber(1), other)), Ok(()));
     assert_eq!(client.outcomes(), []);
     assert_eq!(client.deliver(2, refusal), Ok(()));
-    let unknown = TicketOutcome::Unknown { declined: Some(Refusal::Unlisted) };
+    let unknown = TicketOutcome::Unknown { declined: Some(SessionRefusal::Unlisted) };
     assert_eq!(client.only_outcome().1, unknown);
 }
 
@@ -267,7 +267,7 @@ fn refusal_to_queue_ends_wait_only_from_quorum() {
 fn reply_cancels_earlier_refusal_to_queue() {
     let mut client = TestClient::new();
     client.submit(&["a"]);
-    let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Unlisted);
+    let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), SessionRefusal::Unlisted);
     let _ = client.deliver(0, refusal.clone());
     client.deliver_replies([0], &executed(1, 9, "a", "fine"));
     let _ = client.deliver(1, refusal.clone());
@@ -279,11 +279,11 @@ fn reply_cancels_earlier_refusal_to_queue() {
 fn rejects_refusal_of_unsent_number() {
     let mut client = TestClient::new();
     let refusal =
-        |number| ToClient::Refused(Epoch::FIRST, RequestNumber(number), Refusal::Unlisted);
-    assert_eq!(client.deliver(0, refusal(1)), Err(Reject::Unrequested));
+        |number| ToClient::Refused(Epoch::FIRST, RequestNumber(number), SessionRefusal::Unlisted);
+    assert_eq!(client.deliver(0, refusal(1)), Err(DropReason::Unrequested));
     client.submit(&["a", "b"]);
-    assert_eq!(client.deliver(0, refusal(0)), Err(Reject::Unrequested));
-    assert_eq!(client.deliver(0, refusal(3)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, refusal(0)), Err(DropReason::Unrequested));
+    assert_eq!(client.deliver(0, refusal(3)), Err(DropReason::Unrequested));
     assert_eq!(client.deliver(0, refusal(2)), Ok(()));
 }
 

@@ -24,7 +24,7 @@ enum Nonsense {
     AnotherResult(u64),
     AnotherOperation,
     AnotherPlace,
-    Refused(Refusal),
+    Refused(SessionRefusal),
     TheTruth,
 }
 
@@ -33,8 +33,8 @@ fn nonsense() -> impl Strategy<Value = Nonsense> {
         (0u64..3).prop_map(Nonsense::AnotherResult),
         Just(Nonsense::AnotherOperation),
         Just(Nonsense::AnotherPlace),
-        Just(Nonsense::Refused(Refusal::Unlisted)),
-        Just(Nonsense::Refused(Refusal::Expired)),
+        Just(Nonsense::Refused(SessionRefusal::Unlisted)),
+        Just(Nonsense::Refused(SessionRefusal::Expired)),
         Just(Nonsense::Refused(NO_ROOM)),
         Just(Nonsense::TheTruth),
     ]
@@ -152,9 +152,9 @@ proptest! {
                 }
                 Event::Hint { replica, number, is_unlisted } if replica < faults + behind => {
                     let refusal = if is_unlisted || replica >= faults {
-                        Refusal::Unlisted
+                        SessionRefusal::Unlisted
                     } else {
-                        Refusal::Expired
+                        SessionRefusal::Expired
                     };
                     let _ = client.deliver(replica, ToClient::Refused(Epoch::FIRST, RequestNumber(number), refusal));
                 }

@@ -31,7 +31,7 @@ fn read_accepts_matching_answers_of_quorum() {
     assert_eq!(client.deliver(3, answer("x", 7)), Ok(()));
     let read = ReadResponse { result: "x".into(), how: ReadSource::Quorum { changed: Seq(7) } };
     assert_eq!(client.only_outcome(), (ticket, TicketOutcome::Read(read)));
-    assert_eq!(client.deliver(2, answer("x", 7)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(2, answer("x", 7)), Err(DropReason::Unrequested));
     assert_eq!(client.session.next_deadline(), None);
 }
 
@@ -61,7 +61,7 @@ fn earlier_data_is_read_from_few_replicas() {
     let mut client = TestClient::new();
     read(&mut client);
     for unasked in [answer("a lie", 0), ToClient::NotReady(READ)] {
-        assert_eq!(client.deliver(1, unasked), Err(Reject::Unrequested));
+        assert_eq!(client.deliver(1, unasked), Err(DropReason::Unrequested));
     }
     assert_eq!(client.outgoing(), []);
 
@@ -99,8 +99,8 @@ fn read_counts_first_answer_of_each_replica() {
     let mut client = TestClient::new();
     client.read("get");
     assert_eq!(client.deliver(0, answer("a lie", 7)), Ok(()));
-    assert_eq!(client.deliver(0, answer("x", 7)), Err(Reject::Duplicate));
-    assert_eq!(client.deliver(0, ToClient::NotReady(READ)), Err(Reject::Duplicate));
+    assert_eq!(client.deliver(0, answer("x", 7)), Err(DropReason::Duplicate));
+    assert_eq!(client.deliver(0, ToClient::NotReady(READ)), Err(DropReason::Duplicate));
     assert_eq!(client.deliver(1, answer("x", 7)), Ok(()));
     assert_eq!(client.deliver(2, answer("x", 7)), Ok(()));
     assert_eq!(client.outcomes(), []);
@@ -113,7 +113,7 @@ fn separate_answers_must_be_small() {
     client.session.ask(client.now, crate::Query::Each, "get".into()).expect("a small query");
 
     assert_eq!(client.deliver(0, answer(&"x".repeat(1_024), 7)), Ok(()));
-    assert_eq!(client.deliver(1, answer(&"x".repeat(1_025), 7)), Err(Reject::TooLarge));
+    assert_eq!(client.deliver(1, answer(&"x".repeat(1_025), 7)), Err(DropReason::TooLarge));
 }
 
 #[test]
@@ -127,9 +127,12 @@ fn rejects_wrong_or_oversized_read_answers() {
         result: "x".into(),
         changed: Seq(7),
     };
-    assert_eq!(client.deliver(0, other), Err(Reject::WrongDigest));
-    assert_eq!(client.deliver(0, answer(&"x".repeat(257), 7)), Err(Reject::TooLarge));
-    assert_eq!(client.deliver(0, ToClient::NotReady(RequestNumber(7))), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, other), Err(DropReason::WrongDigest));
+    assert_eq!(client.deliver(0, answer(&"x".repeat(257), 7)), Err(DropReason::TooLarge));
+    assert_eq!(
+        client.deliver(0, ToClient::NotReady(RequestNumber(7))),
+        Err(DropReason::Unrequested)
+    );
 }
 
 /// K4
@@ -177,7 +180,7 @@ fn read_without_answers_is_ordered_after_timeout() {
     client.outgoing();
     assert_eq!(client.wait_for_deadline(), SETTINGS.first_answer_timeout(crate::Query::Latest));
     assert!(is_ordered(&mut client));
-    assert_eq!(client.deliver(0, answer("x", 7)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, answer("x", 7)), Err(DropReason::Unrequested));
 }
 
 /// K8
@@ -217,7 +220,7 @@ fn refused_ordered_read_reports_reason() {
     for replica in 0..2 {
         assert_eq!(client.deliver(replica, expired(1)), Ok(()));
     }
-    let failure = ReadFailure::Declined(Refusal::Expired);
+    let failure = ReadFailure::Declined(SessionRefusal::Expired);
     assert_eq!(client.only_outcome(), (ticket, TicketOutcome::ReadFailure(failure)));
 }
 

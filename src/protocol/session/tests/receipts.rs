@@ -47,7 +47,7 @@ impl TestClient {
     }
 
     /// Delivers a receipt signed by one of four replicas.
-    fn deliver_receipt(&mut self, body: message::ReceiptBody) -> Result<(), Reject> {
+    fn deliver_receipt(&mut self, body: message::ReceiptBody) -> Result<(), DropReason> {
         self.deliver_receipt_of(4, body)
     }
 
@@ -56,7 +56,7 @@ impl TestClient {
         &mut self,
         replicas: u16,
         body: message::ReceiptBody,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let by = body.by.0;
         self.deliver(by, ToClient::Receipt(Epoch::FIRST, signed_by(by, replicas, body).into()))
     }
@@ -184,27 +184,27 @@ fn rejects_false_and_forged_receipts() {
     let valid_body = |by| body(by, 1, 9, "a", "fine");
     let (mut client, _) = TestClient::with_executed_operation();
     let lies = [
-        (body(3, 1, 9, "a", "a lie"), Reject::WrongDigest),
-        (body(3, 1, 8, "a", "fine"), Reject::WrongDigest),
-        (body(3, 1, 9, "b", "fine"), Reject::WrongDigest),
-        (body(3, 2, 9, "a", "fine"), Reject::Unrequested),
-        (message::ReceiptBody { client: ClientId(1), ..valid_body(3) }, Reject::NotFromAuthor),
+        (body(3, 1, 9, "a", "a lie"), DropReason::WrongDigest),
+        (body(3, 1, 8, "a", "fine"), DropReason::WrongDigest),
+        (body(3, 1, 9, "b", "fine"), DropReason::WrongDigest),
+        (body(3, 2, 9, "a", "fine"), DropReason::Unrequested),
+        (message::ReceiptBody { client: ClientId(1), ..valid_body(3) }, DropReason::NotFromAuthor),
     ];
     for (lie, reject) in lies {
         assert_eq!(client.deliver_receipt(lie), Err(reject), "{lie:?}");
     }
     let signed_as =
         |named: u16| ToClient::Receipt(Epoch::FIRST, signed_by(3, 4, valid_body(named)).into());
-    assert_eq!(client.deliver(3, signed_as(0)), Err(Reject::NotFromAuthor));
-    assert_eq!(client.deliver(0, signed_as(0)), Err(Reject::BadSignature));
+    assert_eq!(client.deliver(3, signed_as(0)), Err(DropReason::NotFromAuthor));
+    assert_eq!(client.deliver(0, signed_as(0)), Err(DropReason::BadSignature));
     for by in [0, 1] {
         assert_eq!(client.deliver_receipt(valid_body(by)), Ok(()));
-        assert_eq!(client.deliver_receipt(valid_body(by)), Err(Reject::Duplicate));
+        assert_eq!(client.deliver_receipt(valid_body(by)), Err(DropReason::Duplicate));
     }
     assert_eq!(client.outcomes(), [], "two valid receipts are no quorum");
     assert_eq!(client.deliver_receipt(valid_body(2)), Ok(()));
     assert!(client.only_receipts().2.is_ok());
-    assert_eq!(client.deliver_receipt(valid_body(3)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver_receipt(valid_body(3)), Err(DropReason::Unrequested));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn replica_that_cannot_sign_yet_triggers_one_early_retry() {
     client.deliver_replies(0..2, &executed(1, 9, "a", "fine"));
     assert_eq!(client.queries(), [(Recipient::All, 1)]);
     let not_ready = |number| ToClient::NotReady(RequestNumber(number));
-    assert_eq!(client.deliver(3, not_ready(2)), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(3, not_ready(2)), Err(DropReason::Unrequested));
     let others = [0, 1, 2, 3].map(|replica| (Recipient::One(ReplicaId(replica)), 1));
     let mut spans = Vec::new();
     for _ in 0..4 {
@@ -343,7 +343,7 @@ fn rejects_reply_to_unsent_request() {
     }
     client.submit_with_receipts(&["a"]);
     let reply = ToClient::Reply(executed(WINDOW + 1, 9, "a", "fine"));
-    assert_eq!(client.deliver(0, reply), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, reply), Err(DropReason::Unrequested));
 }
 
 #[test]
@@ -380,7 +380,7 @@ fn changed_receipt_is_rejected_with_exact_reason() {
     members.pop();
     let mut other = valid.clone();
     other.certificate = certificate(body(0, 1, 9, "a", "fine"), members);
-    assert_eq!(error_of(&other), InvalidReceipt::Certificate(Reject::BadCertificate));
+    assert_eq!(error_of(&other), InvalidReceipt::Certificate(DropReason::BadCertificate));
 
     let other_cluster = Verifier::new(
         Genesis { name: List(b"another cluster".to_vec()), ..genesis(4) }

@@ -20,7 +20,7 @@
 
 use super::epochs::{epoch_proof_at, next, voting_key};
 use super::*;
-use quorate_message::stream::{Grant, Page};
+use quorate_message::stream::{Page, WatchCredit};
 use quorate_message::{ActiveEpoch, ReceiptBody, Signed};
 use std::mem::take;
 use std::process::Command;
@@ -107,7 +107,7 @@ pub(super) struct Situation {
     later_epoch: Option<Arc<ActiveEpoch>>,
     /// The watches whose streams that epoch has restarted.
     restarted: Vec<RequestNumber>,
-    /// Whether it has restarted the query for `born`, which takes the next nonce.
+    /// Whether it has restarted the query for `valid_from`, which takes the next nonce.
     has_skipped_nonce: bool,
     messages_until_next_epoch: Option<usize>,
     /// What the replicas have said until then.
@@ -185,7 +185,7 @@ impl TestClient {
         // The session takes proofs only from a replica that has mentioned a later epoch.
         let mention = ToClient::Refused(configuration.epoch, RequestNumber(0), NO_ROOM);
         let mut tell = |message| self.session.on_message(self.now, ReplicaId(0), message);
-        assert_eq!(tell(mention), Err(Reject::OtherEpoch));
+        assert_eq!(tell(mention), Err(DropReason::OtherEpoch));
         assert_eq!(tell(ToClient::EpochProofs(vec![proof].into())), Ok(()));
         self.session.on_tick(self.now);
 
@@ -193,7 +193,7 @@ impl TestClient {
         self.situation.later_epoch = Some(Arc::clone(self.session.epoch()));
         for (_, message) in self.session.take_outgoing() {
             match message {
-                ClientMessage::Grant(grant) => self.situation.restarted.push(grant.stream.watch),
+                ClientMessage::Credit(grant) => self.situation.restarted.push(grant.stream.watch),
                 ClientMessage::Session(_) => self.situation.has_skipped_nonce = true,
                 _ => {}
             }
@@ -204,7 +204,7 @@ impl TestClient {
         }
     }
 
-    pub(super) fn deliver(&mut self, replica: u16, message: ToClient) -> Result<(), Reject> {
+    pub(super) fn deliver(&mut self, replica: u16, message: ToClient) -> Result<(), DropReason> {
         if self.situation.messages_until_next_epoch.take_if(|count| *count == 0).is_some() {
             self.enter_next_epoch();
         }
@@ -268,7 +268,7 @@ impl TestClient {
                 *to = self.situation.role(*to);
             }
             match message {
-                ClientMessage::Grant(Grant { stream, .. }) => {
+                ClientMessage::Credit(WatchCredit { stream, .. }) => {
                     stream.restarts -= u64::from(self.situation.restarted.contains(&stream.watch));
                 }
                 ClientMessage::Session(nonce) if self.situation.has_skipped_nonce => {

@@ -72,7 +72,7 @@ fn only_final_replies_can_be_wrong_answers() {
 fn request_for_receipts_waits_for_final_replies() {
     let mut client = TestClient::new();
     client.session.submit_with_receipts(client.now, vec!["put".into()]).expect("within the limits");
-    assert_eq!(client.deliver(0, tentative(0, "ok")), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(0, tentative(0, "ok")), Err(DropReason::Unrequested));
 }
 
 /// A follower of the ledger learns the present from this query, and then fetches all batches up to it.
@@ -85,6 +85,6 @@ fn query_for_the_clients_waits_for_final_replies() {
     let reply = Reply { operation, ..executed(1, 5, "", "ok") };
     assert_eq!(
         client.deliver(0, ToClient::Tentative(reply, Epoch::FIRST)),
-        Err(Reject::Unrequested)
+        Err(DropReason::Unrequested)
     );
 }

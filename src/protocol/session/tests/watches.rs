@@ -3,7 +3,7 @@
 use super::*;
 use crate::mirror::{MirrorVerdict, RecentCheck, RevisionCheck, Validity};
 use quorate_kv::{KvOutcome, KvResult, Range};
-use quorate_message::stream::{Grant, MAX_CREDIT, Page, StreamId, StreamedEvent};
+use quorate_message::stream::{MAX_CREDIT, Page, StreamId, StreamedEvent, WatchCredit};
 use quorate_state::KeyRange;
 use quorate_state::stream::{Position, Topic};
 
@@ -48,9 +48,9 @@ impl TestClient {
         self.session.take_progress(self.now, WATCH)
     }
 
-    pub(super) fn grants(&mut self) -> Vec<(u16, Grant)> {
+    pub(super) fn grants(&mut self) -> Vec<(u16, WatchCredit)> {
         let grant = |outgoing| match outgoing {
-            (Recipient::One(ReplicaId(to)), ClientMessage::Grant(grant)) => Some((to, grant)),
+            (Recipient::One(ReplicaId(to)), ClientMessage::Credit(grant)) => Some((to, grant)),
             _ => None,
         };
         self.outgoing().into_iter().filter_map(grant).collect()
@@ -100,7 +100,7 @@ fn page_after_a_gap_does_not_count_and_restarts_its_stream() {
     assert_eq!(client.progress(), None);
     let [(1, grant)] = &client.grants()[..] else { panic!("one stream restarts") };
     assert!(grant.from == Position::after(1) && grant.stream.restarts > 1);
-    assert_eq!(client.deliver(1, ToClient::Page(page(3, &[], 4))), Err(Reject::Unrequested));
+    assert_eq!(client.deliver(1, ToClient::Page(page(3, &[], 4))), Err(DropReason::Unrequested));
 }
 
 /// RD-12
@@ -109,9 +109,9 @@ fn stream_holds_no_more_than_its_credit() {
     let mut client = watching(200);
     client.stream(0, page(1, &[(2, "a"), (2, "b")], 1));
     let more = Page { from: Position { through: 1, events: 2 }, ..page(1, &[(2, "c")], 1) };
-    assert_eq!(client.deliver(0, ToClient::Page(more)), Err(Reject::TooLarge));
+    assert_eq!(client.deliver(0, ToClient::Page(more)), Err(DropReason::TooLarge));
     let long = page(1, &[(2, "a"); 5], 1);
-    assert_eq!(client.deliver(1, ToClient::Page(long)), Err(Reject::TooLarge));
+    assert_eq!(client.deliver(1, ToClient::Page(long)), Err(DropReason::TooLarge));
 }
 
 /// RD-12
@@ -159,14 +159,15 @@ fn digest_page() -> Page {
 impl TestClient {
     /// Waits until a replica that was no carrier at first becomes one. Returns its grant, and how
     /// long that took.
-    fn wait_for_new_carrier(&mut self, sending: &[u16]) -> (Span, u16, Grant) {
+    fn wait_for_new_carrier(&mut self, sending: &[u16]) -> (Span, u16, WatchCredit) {
         let began = self.now;
         for _ in 0..1_000 {
             for by in sending {
                 self.note_sending(*by);
             }
             self.wait_for_deadline();
-            let is_new = |(to, grant): &(u16, Grant)| grant.is_carrier && !CARRIERS.contains(to);
+            let is_new =
+                |(to, grant): &(u16, WatchCredit)| grant.is_carrier && !CARRIERS.contains(to);
             if let Some((to, grant)) = self.grants().into_iter().find(is_new) {
                 return (self.now.since(began), to, grant);
             }

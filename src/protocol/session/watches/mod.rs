@@ -34,7 +34,7 @@ use holdings::Holdings;
 use quorate_core::types::{Committee, Instant, Nonce, ReplicaId, RequestNumber};
 use quorate_core::wire::Blob;
 use quorate_message::stream::{Page, StreamId};
-use quorate_message::{ClientMessage, Reject};
+use quorate_message::{ClientMessage, DropReason};
 use quorate_state::stream::{Position, Topic};
 use std::collections::{BTreeMap, BTreeSet};
 use watch::Watch;
@@ -152,10 +152,10 @@ impl Watches {
         from: ReplicaId,
         page: Page,
         out: &mut Output,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let id = WatchId(page.stream.watch);
         let verdict = self.change(id, |watch, senders| watch.on_page(from, page, senders, out));
-        verdict.unwrap_or(Err(Reject::Unrequested))
+        verdict.unwrap_or(Err(DropReason::Unrequested))
     }
 
     /// Accepts what the streams of a watch agree on. The epoch must be confirmed.

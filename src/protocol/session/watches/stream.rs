@@ -1,7 +1,7 @@
 //! The stream of one replica for one watch, as the client sees it.
 
 use quorate_core::wire::Blob;
-use quorate_message::Reject;
+use quorate_message::DropReason;
 use quorate_message::stream::{Page, StreamedEvent};
 use quorate_state::stream::Position;
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 const MAX_SPARE_CLAIMS: usize = 64;
 
 /// An event that a replica has sent, and that is not accepted yet.
-pub(super) struct Claim {
+pub(super) struct ClaimedEvent {
     /// The position after the event.
     pub(super) position: Position,
     /// Equal for equal events, in whichever form they were sent.
@@ -19,13 +19,15 @@ pub(super) struct Claim {
     pub(super) event: Option<Blob>,
 }
 
-impl Claim {
-    fn new(position: Position, streamed: StreamedEvent) -> Claim {
+impl ClaimedEvent {
+    fn new(position: Position, streamed: StreamedEvent) -> ClaimedEvent {
         match streamed {
-            StreamedEvent::Full(event) => {
-                Claim { position, abridged: StreamedEvent::abridged(&event), event: Some(event) }
-            }
-            StreamedEvent::Digest(..) => Claim { position, abridged: streamed, event: None },
+            StreamedEvent::Full(event) => ClaimedEvent {
+                position,
+                abridged: StreamedEvent::abridged(&event),
+                event: Some(event),
+            },
+            StreamedEvent::Digest(..) => ClaimedEvent { position, abridged: streamed, event: None },
         }
     }
 }
@@ -33,7 +35,7 @@ impl Claim {
 /// A replica's claim that the events from the accepted position up to `end` are exactly these.
 pub(super) struct Stream {
     pub(super) restarts: u64,
-    claims: VecDeque<Claim>,
+    claims: VecDeque<ClaimedEvent>,
     /// The credit that the claims use.
     held: u64,
     /// Never before the accepted position.
@@ -51,7 +53,7 @@ impl Stream {
         Stream { restarts, claims, held: 0, end: from, spent: 0, limit: 0, is_refused: false }
     }
 
-    pub(super) fn first_claim(&self) -> Option<&Claim> {
+    pub(super) fn first_claim(&self) -> Option<&ClaimedEvent> {
         self.claims.front()
     }
 
@@ -76,11 +78,11 @@ impl Stream {
     }
 
     /// Adds a page that begins at or before the end.
-    pub(super) fn add(&mut self, page: Page, credit: u64) -> Result<(), Reject> {
+    pub(super) fn add(&mut self, page: Page, credit: u64) -> Result<(), DropReason> {
         let mut position = page.from;
         let mut new = Vec::new();
         for (revision, event) in page.events {
-            position = position.after_event(revision).ok_or(Reject::Malformed)?;
+            position = position.after_event(revision).ok_or(DropReason::Malformed)?;
 
             // The replica may repeat events, or send some that we have accepted from others.
             if position > self.end {
@@ -92,12 +94,12 @@ impl Stream {
             // replica only estimates the cost of the others, so they get a margin.
             let cost: u64 = before_last.iter().map(|(_, event)| event.cost()).sum();
             if self.room(credit) == 0 || cost > 2 * credit {
-                return Err(Reject::TooLarge);
+                return Err(DropReason::TooLarge);
             }
         }
         for (position, event) in new {
             self.held += event.cost();
-            self.claims.push_back(Claim::new(position, event));
+            self.claims.push_back(ClaimedEvent::new(position, event));
         }
         self.end = self.end.max(position).max(Position::after(page.through));
         self.spent = self.spent.max(page.spent);

@@ -1,13 +1,13 @@
 //! One watch: compares the streams of the replicas, and grants them credit.
 
-use super::stream::{Claim, Stream};
+use super::stream::{ClaimedEvent, Stream};
 use super::{Senders, WatchProgress};
 use crate::outcome::Recipient;
 use crate::output::Output;
 use quorate_core::types::{Instant, ReplicaId, RequestNumber, Span};
 use quorate_core::wire::Blob;
-use quorate_message::stream::{Grant, MAX_CREDIT, Page, StreamId, StreamedEvent};
-use quorate_message::{ClientMessage, Reject};
+use quorate_message::stream::{MAX_CREDIT, Page, StreamId, StreamedEvent, WatchCredit};
+use quorate_message::{ClientMessage, DropReason};
 use quorate_state::stream::{Position, Topic};
 use std::collections::BTreeMap;
 
@@ -89,12 +89,12 @@ impl Watch {
         page: Page,
         senders: &Senders,
         out: &mut Output,
-    ) -> Result<(), Reject> {
+    ) -> Result<(), DropReason> {
         let stream = self
             .streams
             .get_mut(&from)
             .filter(|stream| stream.restarts == page.stream.restarts)
-            .ok_or(Reject::Unrequested)?;
+            .ok_or(DropReason::Unrequested)?;
         if page.from <= stream.end {
             return stream.add(page, senders.credit_of(from, self.credit));
         }
@@ -164,7 +164,7 @@ impl Watch {
             first.filter(|claim| Some(claim.position) == next)
         };
         for claim in claims() {
-            let is_equal = |other: &&Claim| other.abridged == claim.abridged;
+            let is_equal = |other: &&ClaimedEvent| other.abridged == claim.abridged;
             if claims().filter(is_equal).count() < weak_quorum {
                 continue;
             }
@@ -222,7 +222,7 @@ impl Watch {
         let Some(stream) = self.streams.get_mut(&to) else { return };
         let credit = stream.room(senders.credit_of(to, self.credit));
         stream.limit = stream.spent.saturating_add(credit);
-        let grant = Grant {
+        let grant = WatchCredit {
             stream: StreamId { watch: self.number, restarts: stream.restarts },
             topic: self.topic.clone(),
             from: stream.end,
@@ -230,7 +230,7 @@ impl Watch {
             credit,
             is_carrier: senders.carriers.has(to),
         };
-        out.send(Recipient::One(to), ClientMessage::Grant(grant));
+        out.send(Recipient::One(to), ClientMessage::Credit(grant));
     }
 
     pub(super) fn take_progress(&mut self) -> Option<WatchProgress> {

@@ -166,7 +166,7 @@ fn lowest_open_number_always_has_room() {
         State::genesis(Arc::new(Journal), RequestLimits { kept_bytes: limit, ..LIMITS }, [ALICE]);
     executed(single(run(&mut state, 1, ALICE, 2, 0, &["bbbbbb"])));
     let refused = single(run(&mut state, 2, ALICE, 3, 0, &["c"]));
-    let refusal = Refusal::TooMuchKept { bytes: 7 + REPLY_OVERHEAD, limit };
+    let refusal = SessionRefusal::TooMuchKept { bytes: 7 + REPLY_OVERHEAD, limit };
     assert_eq!(
         refused.outcome,
         ExecutionOutcome::Refused(refusal),
@@ -523,8 +523,8 @@ fn request(
     RequestRef { client, key: KEY, session, first, acknowledged, operations }
 }
 
-fn session(process: u128, born: u64) -> SessionId {
-    SessionId { process: ProcessId(process), born: Seq(born) }
+fn session(process: u128, valid_from: u64) -> SessionId {
+    SessionId { process: ProcessId(process), valid_from: Seq(valid_from) }
 }
 
 /// The processes of Alice's sessions, the least recently used first.
@@ -577,7 +577,8 @@ impl AnyRequest {
 
 fn any_request() -> impl Strategy<Value = AnyRequest> {
     let client = prop_oneof![8 => Just(ALICE), 3 => Just(BOB), 1 => Just(STRANGER)];
-    let id = (0..5u128, 0..4u64).prop_map(|(process, born)| session(process, 1 + 5 * born));
+    let id =
+        (0..5u128, 0..4u64).prop_map(|(process, valid_from)| session(process, 1 + 5 * valid_from));
     let first = prop_oneof![9 => 1..10u64, 1 => u64::MAX - 2..=u64::MAX];
     let operation = prop::collection::vec(any::<u8>(), 0..8).prop_map(Blob::from);
     (client, id, first, 1..4u64, prop::collection::vec(operation, 0..4)).prop_map(

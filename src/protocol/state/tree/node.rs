@@ -4,6 +4,7 @@
 
 use super::path::{Prefix, Step, Steps, common_nibbles};
 use super::value::TreeValue;
+use quorate_core::Frozen;
 use quorate_core::types::{Digest, Seq};
 use smallvec::SmallVec;
 use std::cmp::Ordering;
@@ -82,8 +83,8 @@ impl Walk {
     }
 }
 
-const LEAF_TAG: &[u8] = b"quorate tree leaf";
-const BRANCH_TAG: &[u8] = b"quorate tree branch";
+const LEAF_TAG: Frozen<&[u8]> = b"quorate tree leaf";
+const BRANCH_TAG: Frozen<&[u8]> = b"quorate tree branch";
 
 /// The digest of a leaf.
 pub(super) fn leaf_digest(key: &[u8], changed: Seq, value: Digest) -> Digest {

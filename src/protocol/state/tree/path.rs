@@ -3,6 +3,7 @@
 use bincode::de::{Decode, Decoder};
 use bincode::enc::{Encode, Encoder};
 use bincode::error::{DecodeError, EncodeError};
+use quorate_core::Frozen;
 use quorate_core::wire::Blob;
 use smallvec::SmallVec;
 use std::cmp::Ordering;
@@ -10,10 +11,10 @@ use std::fmt;
 
 /// Maximum bytes of a key, including the first byte that names its owner. It bounds the depth of
 /// the tree. The store needs twice the bytes of its own longest key, and a few more.
-pub const MAX_KEY_BYTES: usize = (8 << 10) + 64;
+pub const MAX_KEY_BYTES: Frozen<usize> = (8 << 10) + 64;
 
 /// Maximum nibbles of a key.
-const MAX_NIBBLES: usize = 2 * MAX_KEY_BYTES;
+const MAX_NIBBLES: Frozen<usize> = 2 * MAX_KEY_BYTES;
 
 /// The number of nibbles of a key.
 pub(super) fn nibbles(key: &[u8]) -> usize {

@@ -4,6 +4,7 @@
 //! Joining the two would mean copying and hashing a large value again. So a large value may keep
 //! its head apart, and its digest covers the rest by a hash that the request already has (ID-8).
 
+use quorate_core::Frozen;
 use quorate_core::marked::KnownHashes;
 use quorate_core::types::Digest;
 use quorate_core::wire::{Blob, MIN_SHARED_BYTES};
@@ -13,14 +14,14 @@ use std::sync::{Arc, OnceLock};
 
 /// From this size on, a value is hashed once, and stored once on disk, however many entries have
 /// it.
-const LARGE_VALUE_BYTES: usize = 1 << 10;
+const LARGE_VALUE_BYTES: Frozen<usize> = 1 << 10;
 
 /// The first bytes of a large value are hashed apart from the rest. A service that keeps exactly
 /// this much of its own before a client's value gets the hash of the rest for free (ID-8).
-pub const VALUE_HEAD_BYTES: usize = 36;
+pub const VALUE_HEAD_BYTES: Frozen<usize> = 36;
 
-const VALUE_TAG: &[u8] = b"quorate tree value";
-const LARGE_VALUE_TAG: &[u8] = b"quorate tree large value";
+const VALUE_TAG: Frozen<&[u8]> = b"quorate tree value";
+const LARGE_VALUE_TAG: Frozen<&[u8]> = b"quorate tree large value";
 
 /// The bytes that a key has. Clones share them, and their digest.
 ///

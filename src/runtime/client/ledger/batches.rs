@@ -1,12 +1,12 @@
 //! Fetches the next ledger records for a `Replay`, which verifies and re-executes them. The
 //! replicas take turns at being asked (LG-4, LG-5).
 
-use super::sources::{Answer, Sources};
+use super::sources::{Answer, LedgerReplicas};
 use super::{LedgerError, Replay};
 use quorate_core::types::ReplicaId;
 use quorate_core::wire;
 use quorate_ledger::{ReplayError, ReplayEvent};
-use quorate_message::{LedgerQuery, LedgerRecord, LedgerResponse, Reject, TimeShares};
+use quorate_message::{DropReason, LedgerQuery, LedgerRecord, LedgerResponse, TimeShares};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -79,7 +79,7 @@ impl Batches {
     /// simply be idle.
     pub(super) async fn next(
         &mut self,
-        sources: &mut Sources,
+        sources: &mut LedgerReplicas,
         replay: &mut Replay,
         is_decided: bool,
     ) -> Result<Option<(LedgerRecord, ReplayEvent)>, LedgerError> {
@@ -121,7 +121,11 @@ impl Batches {
     /// We don't ask again while a query for the replay's current position is pending. Otherwise
     /// each late answer to an old query would trigger a duplicate query, and the duplicates would
     /// never die out.
-    async fn fetch(&mut self, sources: &mut Sources, replay: &Replay) -> Result<(), LedgerError> {
+    async fn fetch(
+        &mut self,
+        sources: &mut LedgerReplicas,
+        replay: &Replay,
+    ) -> Result<(), LedgerError> {
         let epoch = replay.verifier().epoch().number();
         let asked =
             LedgerQuery::Batches { epoch, after: replay.reached(), certified: replay.certified() };
@@ -139,7 +143,7 @@ impl Batches {
                 Turn { to, query: asked.clone(), began: Instant::now() }
             });
         }
-        let time_left = |sources: &Sources| {
+        let time_left = |sources: &LedgerReplicas| {
             self.turn.as_ref().map(|turn| sources.time_left(turn.to, turn.began, PATIENCE))
         };
         let answer = sources.next_answer(time_left(sources).unwrap_or(PATIENCE)).await?;
@@ -162,7 +166,7 @@ impl Batches {
 
     /// Stops waiting for the replica that we asked last, if `answer` is its answer to that query,
     /// or if no answer came in time.
-    fn end_turn(&mut self, sources: &Sources, answer: Option<&Answer>) {
+    fn end_turn(&mut self, sources: &LedgerReplicas, answer: Option<&Answer>) {
         let is_over = |turn: &mut Turn| {
             answer.is_none_or(|answer| answer.from == turn.to && answer.query == turn.query)
         };
@@ -173,14 +177,14 @@ impl Batches {
         self.charge(&turn, pause, sources);
     }
 
-    fn charge(&mut self, turn: &Turn, pause: Duration, sources: &Sources) {
+    fn charge(&mut self, turn: &Turn, pause: Duration, sources: &LedgerReplicas) {
         let cost = turn.began.elapsed().min(MAX_CHARGE) + pause;
         self.shares.charge(&[turn.to], cost.into(), sources.committee());
     }
 
     fn apply_received(
         &mut self,
-        sources: &mut Sources,
+        sources: &mut LedgerReplicas,
         replay: &mut Replay,
     ) -> Result<Option<(LedgerRecord, ReplayEvent)>, LedgerError> {
         let Some((from, records)) = &mut self.received else { return Ok(None) };
@@ -194,7 +198,7 @@ impl Batches {
                 Err(
                     ReplayError::Certificate(..)
                     | ReplayError::EpochProof(..)
-                    | ReplayError::Batch(_, Reject::WrongDigest),
+                    | ReplayError::Batch(_, DropReason::WrongDigest),
                 ) => {
                     sources.distrust(*from);
                     records.clear();
@@ -211,13 +215,13 @@ impl Batches {
 impl Wait {
     /// Whether `f + 1` replicas, and so at least one correct replica, have deleted the record. We
     /// then search for it among the others.
-    fn is_searching(&self, sources: &Sources) -> bool {
+    fn is_searching(&self, sources: &LedgerReplicas) -> bool {
         self.gone.len() >= sources.committee().weak_quorum()
     }
 
     /// Whether to give up on the record, because the search has timed out, or because every replica
     /// has either deleted the record or is known to be faulty.
-    fn is_gap(&self, sources: &Sources) -> bool {
+    fn is_gap(&self, sources: &LedgerReplicas) -> bool {
         let is_useless = |id| self.gone.contains(&id) || sources.is_faulty(id);
         self.is_searching(sources)
             && (self.searched >= sources.client.timeout

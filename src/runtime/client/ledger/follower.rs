@@ -2,7 +2,7 @@
 
 use super::LedgerOperation;
 use super::batches::Batches;
-use super::sources::Sources;
+use super::sources::LedgerReplicas;
 use super::{LedgerError, Pace, Replay, new_replay, state};
 use crate::health::current_epoch;
 use crate::results::system_time;
@@ -53,7 +53,7 @@ use std::time::SystemTime;
 /// Verification and file access block the calling thread, so give a busy stream a thread of its
 /// own.
 pub struct Ledger {
-    sources: Sources,
+    sources: LedgerReplicas,
     replay: Replay,
     /// Holds the directory while its saved records are being read. After that, `appender` takes
     /// over.
@@ -107,7 +107,7 @@ impl Ledger {
     /// Opens or creates the directory of a ledger, and locks it.
     pub fn open(client: &Client, directory: impl AsRef<Path>) -> Result<Ledger, LedgerError> {
         Ok(Ledger {
-            sources: Sources::new(client),
+            sources: LedgerReplicas::new(client),
             replay: new_replay(client),
             resume: Some(Resume::open(directory.as_ref(), current_epoch(client).cluster())?),
             appender: None,

@@ -1,7 +1,7 @@
 //! Saves a snapshot of a running cluster (LG-6).
 
 use super::batches::Batches;
-use super::sources::Sources;
+use super::sources::LedgerReplicas;
 use super::{LedgerError, MAX_ATTEMPTS, Pace, Replay, new_replay, state};
 use crate::Client;
 use crate::health::current_epoch;
@@ -38,7 +38,7 @@ pub async fn save_snapshot(
 ) -> Result<SavedSnapshot, LedgerError> {
     let header =
         Header { kind: LedgerFileKind::Snapshot, cluster: current_epoch(client).cluster() };
-    let mut sources = Sources::new(client);
+    let mut sources = LedgerReplicas::new(client);
     let present = sources.present().await?;
     for _ in 0..MAX_ATTEMPTS {
         let mut file = SnapshotFile::create(path, header)?;
@@ -58,7 +58,7 @@ pub async fn save_snapshot(
 /// sequence number `present`. Returns the checkpoint's sequence number, or `None` if the replicas
 /// deleted the state or one of the batches during the download.
 async fn fetch(
-    sources: &mut Sources,
+    sources: &mut LedgerReplicas,
     replay: &mut Replay,
     present: Seq,
     file: &mut SnapshotFile<'_>,

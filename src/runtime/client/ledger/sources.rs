@@ -49,7 +49,7 @@ pub(super) struct Answer {
 }
 
 #[derive(Default)]
-struct Source {
+struct LedgerReplica {
     /// When each unanswered query was sent.
     open: Vec<Instant>,
     paused_until: Option<Instant>,
@@ -58,15 +58,15 @@ struct Source {
     is_forbidden: bool,
 }
 
-pub(super) struct Sources {
+pub(super) struct LedgerReplicas {
     pub(super) client: Client,
     open: JoinSet<(ReplicaId, Instant, LedgerQuery, Option<LedgerResponse>)>,
-    replicas: BTreeMap<ReplicaId, Source>,
+    replicas: BTreeMap<ReplicaId, LedgerReplica>,
 }
 
-impl Sources {
-    pub(super) fn new(client: &Client) -> Sources {
-        Sources { client: client.clone(), open: JoinSet::new(), replicas: BTreeMap::new() }
+impl LedgerReplicas {
+    pub(super) fn new(client: &Client) -> LedgerReplicas {
+        LedgerReplicas { client: client.clone(), open: JoinSet::new(), replicas: BTreeMap::new() }
     }
 
     pub(super) fn committee(&self) -> Committee {
@@ -77,7 +77,7 @@ impl Sources {
     pub(super) fn available(&self, max_open: usize) -> Vec<ReplicaId> {
         let now = Some(Instant::now());
         let is_ready =
-            |id, source: &Source| self.open_at(id) < max_open && source.paused_until <= now;
+            |id, source: &LedgerReplica| self.open_at(id) < max_open && source.paused_until <= now;
         self.committee()
             .replicas()
             .filter(|id| self.replicas.get(id).is_none_or(|source| is_ready(*id, source)))

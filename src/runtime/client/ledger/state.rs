@@ -1,6 +1,6 @@
 //! Downloads the state of the latest stable checkpoint, from all replicas in parallel (LG-3, LG-4).
 
-use super::sources::{Answer, RETRY_PAUSE, Sources};
+use super::sources::{Answer, LedgerReplicas, RETRY_PAUSE};
 use super::{LedgerError, Pace, Replay};
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_ledger::ReplayError;
@@ -40,7 +40,7 @@ pub(super) struct Checkpoint {
 /// If the replay has no state, it will skip ahead to the returned checkpoint. In that case, we only
 /// accept a checkpoint beyond the sequence number that the replay has reached.
 pub(super) async fn find_checkpoint(
-    sources: &mut Sources,
+    sources: &mut LedgerReplicas,
     replay: &mut Replay,
 ) -> Result<Checkpoint, LedgerError> {
     let began = Instant::now();
@@ -64,7 +64,7 @@ pub(super) async fn find_checkpoint(
 
 /// Asks all replicas, until a quorum has answered or another epoch has begun.
 async fn ask_for_checkpoints(
-    sources: &mut Sources,
+    sources: &mut LedgerReplicas,
     replay: &mut Replay,
 ) -> Result<BTreeMap<ReplicaId, Checkpoint>, LedgerError> {
     let epoch = replay.verifier().epoch().clone();
@@ -121,7 +121,7 @@ async fn ask_for_checkpoints(
 /// Verifies the state of a checkpoint, and saves its records. Returns false if the replicas have
 /// deleted it.
 pub(super) async fn download(
-    sources: &mut Sources,
+    sources: &mut LedgerReplicas,
     replay: &mut Replay,
     checkpoint: Checkpoint,
     save: Save<'_>,
@@ -172,7 +172,7 @@ pub(super) async fn download(
 }
 
 struct Download<'a> {
-    sources: &'a mut Sources,
+    sources: &'a mut LedgerReplicas,
     replay: &'a mut Replay,
     save: Save<'a>,
     seq: Seq,
@@ -199,7 +199,7 @@ impl Download<'_> {
         let Some(tree) = self.replay.download() else { return };
 
         // A replica that is late with an answer gets no new queries until it answers, or until
-        // `Sources` writes the query off as overdue.
+        // `LedgerReplicas` writes the query off as overdue.
         let mut candidates = self.sources.available(usize::MAX);
         candidates.retain(|id| self.sources.open_at(*id) <= self.open_at(*id));
         let in_turn = self.shares.in_turn(candidates);

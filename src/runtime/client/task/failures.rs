@@ -8,7 +8,7 @@ use super::ClientTask;
 use crate::error::Error;
 use quorate_net::ConnectionState;
 use quorate_session::outcome::{ReadFailure, TicketOutcome};
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 
 impl ClientTask {
     /// The error for an outcome that is not the result that its caller waits for.
@@ -17,8 +17,8 @@ impl ClientTask {
             TicketOutcome::Unknown { declined } => self.error_of_unknown(declined),
             TicketOutcome::NotSent => self.error_of_unsent(),
             TicketOutcome::ReadFailure(ReadFailure::TimedOut) => self.error_of_unanswered_read(),
-            TicketOutcome::ReadFailure(ReadFailure::Declined(Refusal::Unlisted)) => {
-                Error::NotAuthorised(Refusal::Unlisted.to_string())
+            TicketOutcome::ReadFailure(ReadFailure::Declined(SessionRefusal::Unlisted)) => {
+                Error::NotAuthorised(SessionRefusal::Unlisted.to_string())
             }
             TicketOutcome::ReadFailure(failure) => Error::ReadFailure(failure),
             TicketOutcome::Done(_)
@@ -29,11 +29,11 @@ impl ClientTask {
     }
 
     /// The error for an unknown outcome. If the client never had a connection, nothing was sent.
-    pub(super) fn error_of_unknown(&mut self, declined: Option<Refusal>) -> Error {
+    pub(super) fn error_of_unknown(&mut self, declined: Option<SessionRefusal>) -> Error {
         if self.discard_if_never_connected() {
             return self.error_of_unsent();
         }
-        let declined = self.revocation().map(|_| Refusal::Unlisted).or(declined);
+        let declined = self.revocation().map(|_| SessionRefusal::Unlisted).or(declined);
         Error::Unknown { declined, missing: self.connections.missing() }
     }
 

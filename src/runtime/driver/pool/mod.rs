@@ -9,8 +9,9 @@
 //! batches ──▶ parts ──────────────────┘           └─ thread ─┘
 //! ```
 //!
-//! A **job** is about 2 ms of work: a part of one batch, or messages that are taken from the sources
-//! in turn. Its signatures are verified together, which halves their cost. Jobs end in any order.
+//! A **job** is about 2 ms of work: a part of one batch, or messages that are taken from the
+//! sources in turn. Its signatures are verified together, which halves their cost. Jobs end in any
+//! order.
 //!
 //! - **Each connection keeps its order (TR-2).** A source is in at most one job at a time. While it
 //!   has a message here, its later ones line up behind that, even if they have no signature. Only the
@@ -27,8 +28,8 @@ mod queue;
 
 use crate::budget::cost_of_signatures;
 use crate::event::{Event, input_of, principal_of};
-use crate::inbox::Place;
-use crate::{Server, Source};
+use crate::inbox::InboxSlot;
+use crate::{MessageSource, Server};
 use queue::{Job, Queue};
 use quorate_core::sync::Mutex;
 use quorate_core::types::{Principal, Span};
@@ -39,18 +40,18 @@ use std::sync::MutexGuard;
 use tokio::sync::Notify;
 
 #[derive(Default)]
-pub(crate) struct Pool {
+pub(crate) struct SignaturePool {
     /// Its holder may lock the inbox, but not the other way round.
     queue: Mutex<Queue>,
     filled: Notify,
 }
 
-impl Pool {
+impl SignaturePool {
     pub(crate) fn has_backlog(&self) -> bool {
         self.queue.lock().backlog() > Span::ZERO
     }
 
-    pub(crate) fn sizes(&self, source: Source) -> Vec<usize> {
+    pub(crate) fn sizes(&self, source: MessageSource) -> Vec<usize> {
         self.queue.lock().sizes(source)
     }
 }
@@ -64,8 +65,8 @@ enum Taker {
 
 impl Server {
     /// Passes a received message to the inbox, through the pool if it has a client's signature.
-    pub(crate) fn submit_message(&self, place: Place, event: Event) {
-        if let Source::Peer(_) = place.source {
+    pub(crate) fn submit_message(&self, place: InboxSlot, event: Event) {
+        if let MessageSource::Peer(_) = place.source {
             let event = match self.limits.connections_check_votes {
                 true => self.verify(vec![event]).remove(0),
                 false => Some(event),
@@ -172,7 +173,8 @@ impl Server {
                 None => self.grant_time_if_idle(),
             },
             Job::Messages(messages) => {
-                let (sources, events): (Vec<Source>, Vec<Event>) = messages.into_iter().unzip();
+                let (sources, events): (Vec<MessageSource>, Vec<Event>) =
+                    messages.into_iter().unzip();
                 let verified = self.verify(events);
 
                 // We keep the lock until they are in the inbox. Otherwise a later message could
@@ -216,13 +218,13 @@ impl Server {
             self.budgets.punish_bad_signature(forger);
             self.discard(forger.into());
             if let Principal::Replica(id) = forger {
-                self.discard(Source::Relayed(id));
+                self.discard(MessageSource::Relayed(id));
             }
         }
         verified
     }
 
-    fn discard(&self, source: Source) {
+    fn discard(&self, source: MessageSource) {
         self.inbox.discard(source);
         let mut queue = self.pool.queue.lock();
         self.inbox.fill(queue.discard(source).into_iter().map(|place| (place, None)));
@@ -239,9 +241,9 @@ mod invariants {
     use quorate_core::fields;
     use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Invariants for Pool {
+    impl Invariants for SignaturePool {
         fn check_invariants(&self, inspection: &mut Inspection) {
-            fields!(inspection, self => Pool {
+            fields!(inspection, self => SignaturePool {
                 counted: queue;
                 single: filled;
             });

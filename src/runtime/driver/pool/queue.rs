@@ -1,9 +1,9 @@
 //! What waits for a signature check, and what a thread takes next.
 
-use crate::Source;
+use crate::MessageSource;
 use crate::budget::cost_of_signatures;
 use crate::event::Event;
-use crate::inbox::Place;
+use crate::inbox::InboxSlot;
 use crate::turns::Turns;
 use quorate_core::types::{Digest, Span};
 use quorate_message::BatchPart;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// What a thread checks at once.
 pub(super) enum Job {
     /// The oldest messages of some sources, which [`Queue::finish`] must release.
-    Messages(Vec<(Source, Event)>),
+    Messages(Vec<(MessageSource, Event)>),
     Part(BatchPart),
 }
 
@@ -20,14 +20,14 @@ pub(super) enum Job {
 #[derive(Default)]
 struct Line {
     /// The places of those that a thread is checking. Meanwhile the source has no turn.
-    in_job: VecDeque<Place>,
-    waiting: VecDeque<(Place, Event)>,
+    in_job: VecDeque<InboxSlot>,
+    waiting: VecDeque<(InboxSlot, Event)>,
 }
 
 #[derive(Default)]
 pub(super) struct Queue {
     /// Bounded, because each message has a place in the inbox.
-    lines: BTreeMap<Source, Line>,
+    lines: BTreeMap<MessageSource, Line>,
     turns: Turns,
     /// Bounded, because the replica waits for at most one batch for each number in its window.
     parts: VecDeque<BatchPart>,
@@ -46,11 +46,11 @@ impl Queue {
     }
 
     /// Whether a message of this source waits, or is being checked.
-    pub(super) fn has(&self, source: Source) -> bool {
+    pub(super) fn has(&self, source: MessageSource) -> bool {
         self.lines.contains_key(&source)
     }
 
-    pub(super) fn push_message(&mut self, place: Place, event: Event) {
+    pub(super) fn push_message(&mut self, place: InboxSlot, event: Event) {
         if !self.has(place.source) {
             self.turns.push(place.source);
         }
@@ -126,7 +126,7 @@ impl Queue {
 
     /// Returns the place of the source's oldest message in a job. After its last one, the source
     /// gets turns again.
-    pub(super) fn finish(&mut self, source: Source) -> Place {
+    pub(super) fn finish(&mut self, source: MessageSource) -> InboxSlot {
         let line = self.lines.get_mut(&source).expect("a line stays during its job");
         let place = line.in_job.pop_front().expect("each message of a job has a place");
         if line.in_job.is_empty() {
@@ -140,7 +140,7 @@ impl Queue {
     }
 
     /// Drops the messages of a source that are in no job, and returns their places.
-    pub(super) fn discard(&mut self, source: Source) -> Vec<Place> {
+    pub(super) fn discard(&mut self, source: MessageSource) -> Vec<InboxSlot> {
         let Some(line) = self.lines.get_mut(&source) else { return Vec::new() };
         let places = Vec::from_iter(line.waiting.drain(..).map(|(place, _)| place));
         if line.in_job.is_empty() {
@@ -154,7 +154,7 @@ impl Queue {
     }
 
     /// The size of each message of a source.
-    pub(super) fn sizes(&self, source: Source) -> Vec<usize> {
+    pub(super) fn sizes(&self, source: MessageSource) -> Vec<usize> {
         let Some(Line { in_job, waiting }) = self.lines.get(&source) else { return Vec::new() };
         let places = in_job.iter().chain(waiting.iter().map(|(place, _)| place));
         places.map(|place| place.weight.bytes).collect()

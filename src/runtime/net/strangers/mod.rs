@@ -10,8 +10,8 @@
 //! | more than its share | the pool of busy addresses | another eighth |
 //!
 //! So a flood from a few addresses does not delay the others, and one from any number of them takes
-//! a bounded share. In each pool, the addresses take turns. None is banned, because honest peers may
-//! have an attacker's address, for example behind a load balancer.
+//! a bounded share. In each pool, the addresses take turns. None is banned, because honest peers
+//! may have an attacker's address, for example behind a load balancer.
 
 mod queue;
 
@@ -105,7 +105,7 @@ struct Address {
 }
 
 #[derive(Default)]
-struct Pool {
+struct SharedBudget {
     budget: Budget<POOL_SHARE>,
     /// Held by the address that is next. The others get it in the order in which they came.
     turn: tokio::sync::Mutex<()>,
@@ -114,8 +114,8 @@ struct Pool {
 struct Common {
     start: Instant,
     arrivals: Mutex<RateLimit>,
-    quiet: Pool,
-    busy: Pool,
+    quiet: SharedBudget,
+    busy: SharedBudget,
     on_throttled: Box<dyn Fn(IpAddr) + Send + Sync>,
     warnings: Counters,
 }
@@ -150,8 +150,8 @@ impl Strangers {
         let common = Common {
             start: Instant::now(),
             arrivals: Mutex::default(),
-            quiet: Pool::default(),
-            busy: Pool::default(),
+            quiet: SharedBudget::default(),
+            busy: SharedBudget::default(),
             on_throttled: Box::new(on_throttled),
             warnings: Counters::default(),
         };

@@ -20,14 +20,14 @@ struct State {
 }
 
 /// A place in the queue, which is given up when this is dropped.
-pub(super) struct Place<'a> {
+pub(super) struct QueueEntry<'a> {
     queue: &'a Queue,
     rank: Rank,
 }
 
 impl Queue {
     /// Waits until the connection that `arrived` at this time has the lock.
-    pub(super) async fn wait(&self, arrived: Instant) -> Place<'_> {
+    pub(super) async fn wait(&self, arrived: Instant) -> QueueEntry<'_> {
         let place = self.new_place(arrived);
         poll_fn(|context| {
             let mut state = self.0.lock();
@@ -45,14 +45,14 @@ impl Queue {
         self.0.lock().holder.is_some()
     }
 
-    fn new_place(&self, arrived: Instant) -> Place<'_> {
+    fn new_place(&self, arrived: Instant) -> QueueEntry<'_> {
         let mut state = self.0.lock();
         state.next_number += 1;
-        Place { queue: self, rank: (arrived, state.next_number) }
+        QueueEntry { queue: self, rank: (arrived, state.next_number) }
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueEntry<'_> {
     fn drop(&mut self) {
         let mut state = self.queue.0.lock();
         state.waiting.remove(&self.rank);

@@ -5,7 +5,7 @@
 //! left out. That includes a segment that is reused while we read it: its new frames are not valid
 //! under its old number.
 
-use super::entry::{self, BatchId, Entry, Numbers};
+use super::entry::{self, BatchId, Entry, SeqRange};
 use super::frame::{self, LogId, Position};
 use super::segments::{self, Segment, Segments, segment_path};
 use crate::file_system::FileSystem;
@@ -155,7 +155,7 @@ impl Found {
         for frame in frame::find_all(id, start, bytes) {
             let entries = frame.body.map(|body| entry::read_all(body, |batch| Ok(batch.to_vec())));
             let Some(Ok(entries)) = entries else { continue };
-            let numbers = entries.iter().map(Entry::numbers).fold(Numbers::NONE, Numbers::with);
+            let numbers = entries.iter().map(Entry::numbers).fold(SeqRange::NONE, SeqRange::with);
             segment.add_frame(frame.offset..frame.end, numbers);
             for entry in entries {
                 self.add(entry);

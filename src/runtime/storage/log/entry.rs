@@ -69,39 +69,39 @@ pub(super) enum Role {
 
 /// The lowest and the highest sequence number in a part of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
-pub(super) struct Numbers {
+pub(super) struct SeqRange {
     lowest: Seq,
     highest: Seq,
 }
 
-impl Numbers {
-    pub(super) const NONE: Numbers = Numbers { lowest: Seq(u64::MAX), highest: Seq::GENESIS };
+impl SeqRange {
+    pub(super) const NONE: SeqRange = SeqRange { lowest: Seq(u64::MAX), highest: Seq::GENESIS };
 
-    pub(super) fn of(record: &Record) -> Numbers {
+    pub(super) fn of(record: &Record) -> SeqRange {
         let seq = match record {
             // A rescue needs the certificate of the saved state, and followers want them all.
             Record::Stable(certificate) => Some(certificate.seq()),
             other => other.seq(),
         };
-        seq.map_or(Numbers::NONE, |seq| Numbers { lowest: seq, highest: seq })
+        seq.map_or(SeqRange::NONE, |seq| SeqRange { lowest: seq, highest: seq })
     }
 
-    pub(super) fn with(self, other: Numbers) -> Numbers {
-        Numbers { lowest: self.lowest.min(other.lowest), highest: self.highest.max(other.highest) }
+    pub(super) fn with(self, other: SeqRange) -> SeqRange {
+        SeqRange { lowest: self.lowest.min(other.lowest), highest: self.highest.max(other.highest) }
     }
 
     pub(super) fn overlap(self, first: Seq, last: Seq) -> bool {
-        self != Numbers::NONE && self.lowest <= last && first <= self.highest
+        self != SeqRange::NONE && self.lowest <= last && first <= self.highest
     }
 }
 
 impl<B> Entry<B> {
     /// The sequence numbers in this entry. A batch reports none, because its frame always has a
     /// record with the same number.
-    pub(super) fn numbers(&self) -> Numbers {
+    pub(super) fn numbers(&self) -> SeqRange {
         match self {
-            Entry::Record(record, _) | Entry::InHead(record, _) => Numbers::of(record),
-            Entry::Batch(..) | Entry::Compaction(_) => Numbers::NONE,
+            Entry::Record(record, _) | Entry::InHead(record, _) => SeqRange::of(record),
+            Entry::Batch(..) | Entry::Compaction(_) => SeqRange::NONE,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The list of the log's segments, so that a missing one is noticed (ST-9).
 
-use super::entry::Numbers;
+use super::entry::SeqRange;
 use super::frame::LogId;
 use crate::error::StorageError;
 use crate::file_system::FileSystem;
@@ -28,7 +28,7 @@ pub(super) struct ArchivedSegment {
     pub(super) file_bytes: u64,
     /// The end of its last frame.
     pub(super) end: u64,
-    pub(super) numbers: Numbers,
+    pub(super) numbers: SeqRange,
 }
 
 impl Manifest {

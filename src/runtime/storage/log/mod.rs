@@ -60,13 +60,13 @@ use crate::file_system::FileSystem;
 use crate::health::{FileKind, Health};
 use crate::{DiskOwner, StorageOptions, small_file};
 use content::{Content, Promise};
-use entry::{BatchId, CompactionEntry, Numbers, Older, Role};
+use entry::{BatchId, CompactionEntry, Older, Role, SeqRange};
 use frame::{HEAD_BYTES, LogId};
 use housekeeping::Housekeeper;
 use key_file::{BoundKeys, KeyFile};
 use quorate_core::types::Seq;
 use quorate_replica::{Compaction, Durable, Record, StoredKeys};
-use segments::{OpenSegment, Release, Segments};
+use segments::{Archivable, OpenSegment, Segments};
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::path::Path;
@@ -131,9 +131,9 @@ struct Repair {
 struct Frame {
     /// Space for the head, and the entries.
     bytes: Vec<u8>,
-    numbers: Numbers,
+    numbers: SeqRange,
     /// What the last compaction in this frame lets us archive, once the frame is synced.
-    release: Option<Release>,
+    release: Option<Archivable>,
     /// The frame's tag, which is set when the frame is given its position in the log. The frame
     /// keeps that position even if the write fails, because a failed write may still have left a
     /// valid frame, which must not be followed by a second copy.
@@ -144,7 +144,7 @@ impl Frame {
     fn in_buffer(mut bytes: Vec<u8>) -> Frame {
         bytes.clear();
         bytes.resize(HEAD_BYTES, 0);
-        Frame { bytes, numbers: Numbers::NONE, release: None, tag: None }
+        Frame { bytes, numbers: SeqRange::NONE, release: None, tag: None }
     }
 
     fn is_empty(&self) -> bool {
@@ -255,7 +255,7 @@ impl Log {
 
         let is_repaired = self.saved >= self.last_repair.below;
         let replaced_below = if is_repaired { self.last_repair.segment } else { 0 };
-        self.open.release = Some(Release { saved: self.saved, replaced_below });
+        self.open.release = Some(Archivable { saved: self.saved, replaced_below });
         let older = if begins_epoch { Older::OfEndedEpoch } else { Older::KeptIfOpen };
         self.end_head(head.len(), older)
     }
@@ -310,7 +310,7 @@ impl Log {
             entry::put_batch(id, batch, &mut self.open.bytes)?;
         }
         entry::put_record(&record, role, &mut self.open.bytes)?;
-        self.open.numbers = self.open.numbers.with(Numbers::of(&record));
+        self.open.numbers = self.open.numbers.with(SeqRange::of(&record));
         let closed_bytes: usize = self.closed.iter().map(|frame| frame.bytes.len()).sum();
         let is_much = closed_bytes + self.open.bytes.len() >= MAX_DEFERRED_BYTES;
         self.is_awaited |= record.is_awaited() || is_much;
@@ -383,7 +383,7 @@ impl Log {
     }
 
     /// Does the work of that thread, if there is none.
-    pub fn keep_house(&mut self) {
+    pub fn do_housekeeping(&mut self) {
         self.housekeeper.work();
     }
 

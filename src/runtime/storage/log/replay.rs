@@ -13,7 +13,7 @@
 //! decided batches, and the open log repairs it like damage that the scrub has found.
 
 use super::content::{Content, ContentBuilder};
-use super::entry::{self, Entry, Numbers};
+use super::entry::{self, Entry, SeqRange};
 use super::frame::{self, LogId, Position};
 use super::housekeeping::{create_segment, remove};
 use super::key_file::{BoundKeys, KEY_FILE};
@@ -312,7 +312,7 @@ impl<'a> Reader<'a> {
                 self.add_break_before(position);
             }
 
-            let numbers = entries.iter().map(Entry::numbers).fold(Numbers::NONE, Numbers::with);
+            let numbers = entries.iter().map(Entry::numbers).fold(SeqRange::NONE, SeqRange::with);
             self.content.add(entries);
             let position = Position { offset: bytes.end, ..position };
             self.end = End { position, chain: tag, cut_bytes: 0, last_frame: bytes.start };

@@ -2,7 +2,7 @@
 //!
 //! Nobody does any file operation while holding its lock, so the event loop never waits for one.
 
-use super::entry::Numbers;
+use super::entry::SeqRange;
 use super::frame::LogId;
 use super::manifest::{ArchivedSegment, Manifest};
 use crate::error::{IoResult, StorageError};
@@ -48,7 +48,7 @@ pub(super) struct OpenSegment {
 #[derive(Clone)]
 pub(super) struct Stretch {
     pub(super) bytes: Range<u64>,
-    pub(super) numbers: Numbers,
+    pub(super) numbers: SeqRange,
 }
 
 #[derive(Default)]
@@ -70,7 +70,7 @@ impl Segment {
         Segment { stretches: vec![whole], is_unread: true, ..Segment::empty(listed.file_bytes) }
     }
 
-    pub(super) fn add_frame(&mut self, bytes: Range<u64>, numbers: Numbers) {
+    pub(super) fn add_frame(&mut self, bytes: Range<u64>, numbers: SeqRange) {
         self.file_bytes = self.file_bytes.max(bytes.end);
         match self.stretches.last_mut() {
             Some(last) if last.bytes.end - last.bytes.start < STRETCH_BYTES => {
@@ -86,8 +86,8 @@ impl Segment {
         self.stretches.last().map_or(0, |stretch| stretch.bytes.end)
     }
 
-    fn numbers(&self) -> Numbers {
-        self.stretches.iter().map(|stretch| stretch.numbers).fold(Numbers::NONE, Numbers::with)
+    fn numbers(&self) -> SeqRange {
+        self.stretches.iter().map(|stretch| stretch.numbers).fold(SeqRange::NONE, SeqRange::with)
     }
 }
 
@@ -131,7 +131,7 @@ impl Layout {
 
 /// What a compaction makes unnecessary for a start.
 #[derive(Clone, Copy)]
-pub(super) struct Release {
+pub(super) struct Archivable {
     /// The records below this saved state.
     pub(super) saved: Seq,
     /// The segments before this one, which a repair has replaced.
@@ -195,7 +195,7 @@ impl Segments {
     }
 
     /// Notes a frame that is synced, so that followers may read it.
-    pub(super) fn add_frame(&self, number: u64, bytes: Range<u64>, numbers: Numbers) {
+    pub(super) fn add_frame(&self, number: u64, bytes: Range<u64>, numbers: SeqRange) {
         let mut state = self.state.lock();
         let segment = state.layout.segments.get_mut(&number).expect("the active segment is listed");
         segment.add_frame(bytes, numbers);
@@ -203,7 +203,11 @@ impl Segments {
 
     /// Turns the oldest segments into the archive, after a compaction in segment `compacted_in` was
     /// synced (ST-9).
-    pub(super) fn release(&self, Release { saved, replaced_below }: Release, compacted_in: u64) {
+    pub(super) fn release(
+        &self,
+        Archivable { saved, replaced_below }: Archivable,
+        compacted_in: u64,
+    ) {
         let mut state = self.state.lock();
         let layout = &mut state.layout;
 

@@ -27,7 +27,7 @@ const LIVE_PER_DEAD: u64 = 2;
 /// The values of all packs, while the states are read.
 pub(super) type Loaded = HashMap<Digest, TreeValue>;
 
-struct Place {
+struct ValueLocation {
     pack: u64,
     bytes: u32,
     /// The entries with this value in the snapshot, and in the deltas above it.
@@ -43,7 +43,7 @@ struct Pack {
 /// Where each live value is.
 #[derive(Default)]
 pub(super) struct Values {
-    places: HashMap<Digest, Place>,
+    places: HashMap<Digest, ValueLocation>,
     packs: BTreeMap<u64, Pack>,
     /// The content of the next pack. It is empty between transactions.
     content: Vec<u8>,
@@ -123,7 +123,7 @@ impl Values {
         for (digest, value) in content {
             let bytes = (HEAD_BYTES + value.len()) as u32;
             *total += u64::from(bytes);
-            self.places.insert(*digest, Place { pack, bytes, references: 0 });
+            self.places.insert(*digest, ValueLocation { pack, bytes, references: 0 });
         }
     }
 
@@ -188,7 +188,7 @@ impl Values {
             let hash_map::Entry::Occupied(mut place) = self.places.entry(digest) else { continue };
             place.get_mut().references -= 1;
             if place.get().references == 0 {
-                let Place { pack, bytes, .. } = place.remove();
+                let ValueLocation { pack, bytes, .. } = place.remove();
                 self.packs.entry(pack).or_default().live_bytes -= u64::from(bytes);
             }
         }
@@ -204,7 +204,7 @@ impl Values {
         let bytes = (HEAD_BYTES + value.len()) as u32;
         let open = target.packs.next();
         packs::push_value(open, &mut self.content, digest, value);
-        self.places.insert(digest, Place { pack: open, bytes, references });
+        self.places.insert(digest, ValueLocation { pack: open, bytes, references });
         let pack = self.packs.entry(open).or_default();
         pack.bytes += u64::from(bytes);
         pack.live_bytes += u64::from(bytes);

@@ -128,7 +128,7 @@ fn archive_gives_way_on_a_full_disk() {
     log.append(None, &[proposed(99, &batch(99, 20_000))]).expect("the log runs");
     assert!(log.sync().is_err_and(|error| error.is_full()));
     assert!(log.has_housekeeping());
-    log.keep_house();
+    log.do_housekeeping();
     log.sync().expect("the deleted archive has made room");
     assert!(segments(&files) < before / 4);
 }

@@ -32,7 +32,7 @@ fn sample_of(seed: u64) -> Sample {
     let mut active = None;
     for seq in 1..30 {
         let records = vec![vote(seq), note(seq)];
-        log.keep_house();
+        log.do_housekeeping();
         log.append(None, &records).expect("the log accepts records");
         log.sync().expect("the disk works");
         synced.push(records);

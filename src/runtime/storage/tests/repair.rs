@@ -272,7 +272,8 @@ fn scrub_repairs_damage_at_every_place() {
     assert_scrub_repairs(&disk, &Place::all(&disk, data()));
 }
 
-/// ST-13. A disk that has failed once usually fails again, also in what the repair has just written.
+/// ST-13. A disk that has failed once usually fails again, also in what the repair has just
+/// written.
 fn assert_scrub_repairs_again_and_again(seed: u64) {
     let disk = used_disk();
     let mut random = Random::new(seed);
@@ -495,7 +496,7 @@ fn repair_avoids_a_spare_in_which_the_start_has_found_damage() {
     files.damage(&spare, Damage::UnreadableSector, false);
 
     let (mut log, _) = open(&files, SEGMENT_BYTES as u64).expect("no frame can be there");
-    log.keep_house();
+    log.do_housekeeping();
     assert!(log.begin_repair().expect("the log runs").is_some());
     assert_eq!(log.position().segment, 3);
 }

@@ -34,7 +34,7 @@ pub(super) fn records(files: &SimulatedFiles) -> Vec<Record> {
 pub(super) fn write(log: &mut Log, records: &[Record]) {
     log.append(None, records).expect("a log that runs takes records");
     log.sync().expect("the disk works");
-    log.keep_house();
+    log.do_housekeeping();
 }
 
 pub(super) fn compact(log: &mut Log, compaction: &Compaction) {
@@ -150,7 +150,7 @@ fn interrupted_compaction_keeps_needed_segments() {
         log.append(Some(&compaction), &[]).expect("the log accepts records");
         files.end_after(first);
         let _ = log.sync();
-        log.keep_house();
+        log.do_housekeeping();
         drop(log);
         let replayed = records(&files.copy(0));
         let process = Arc::new(files.restart());
@@ -479,7 +479,7 @@ fn failure_of_the_housekeeping_stops_the_log() {
     let files = SimulatedFiles::new(0);
     let (mut log, _) = open(&files, SMALL).expect("a new log");
     files.fail_operation(Some(0));
-    log.keep_house();
+    log.do_housekeeping();
     log.append(None, &[vote(1)]).expect("the log runs");
     assert!(matches!(log.sync(), Err(StorageError::Failed { .. })));
 }

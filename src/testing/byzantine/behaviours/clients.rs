@@ -8,7 +8,7 @@ use quorate_core::wire::Blob;
 use quorate_kv::{ChangeCause, HistoryLine, HistoryPage, KvOutcome, KvRefusal, KvResult, LeaseId};
 use quorate_message::stream::{Page, StreamedEvent};
 use quorate_message::{LedgerRecord, LedgerResponse, Reply, ReplyOutcome, ToClient};
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 
 /// Sends wrong results to clients.
 pub(super) struct WrongResults {
@@ -270,9 +270,12 @@ pub(super) struct Refuser;
 
 impl Behaviour for Refuser {
     fn on_reply(&mut self, Outbound { sender, message, .. }: OutboundReply) -> Vec<ToClient> {
-        let refusals =
-            [Refusal::Unlisted, Refusal::Expired, Refusal::TooMuchKept { bytes: 1, limit: 1 }];
-        let refusal = sender.random.pick(&refusals).copied().unwrap_or(Refusal::Unlisted);
+        let refusals = [
+            SessionRefusal::Unlisted,
+            SessionRefusal::Expired,
+            SessionRefusal::TooMuchKept { bytes: 1, limit: 1 },
+        ];
+        let refusal = sender.random.pick(&refusals).copied().unwrap_or(SessionRefusal::Unlisted);
         match message {
             ToClient::Reply(mut reply) if sender.random.in_thousand(500) => {
                 reply.outcome = ReplyOutcome::Refused(refusal);

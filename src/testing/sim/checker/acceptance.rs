@@ -12,16 +12,16 @@ use quorate_core::types::{
 use quorate_core::wire::Blob;
 use quorate_message::{ActiveEpoch, ClientMessage, ReplyOutcome, ToClient};
 use quorate_session::{Done, Ticket};
-use quorate_state::Refusal;
+use quorate_state::SessionRefusal;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a confirmation is valid, counted from its query (EP-14).
 const CONFIRMATION: Span = Span::seconds(60);
 
-/// How long a process may use a `born` without a result (CL-16).
+/// How long a process may use a `valid_from` without a result (CL-16).
 const MAX_IDLE: Span = Span::seconds(2);
 
-/// Responses to a query for `born`: the executed number and the bound.
+/// Responses to a query for `valid_from`: the executed number and the bound.
 type Reports = BTreeSet<(Epoch, ReplicaId, Seq, Seq)>;
 
 /// The content of an answer, as far as matching answers share it.
@@ -43,7 +43,7 @@ struct Refused {
     epoch: Epoch,
     by: ReplicaId,
     number: RequestNumber,
-    refusal: Refusal,
+    refusal: SessionRefusal,
     /// Whether the operation was ordered and then refused. Otherwise, its request was not queued.
     is_ordered: bool,
 }
@@ -62,13 +62,13 @@ pub(super) struct Inbox {
     /// When the client first sent each nonce for a confirmation.
     nonces: BTreeMap<u64, Instant>,
     pub(super) confirmed_until: BTreeMap<Epoch, Instant>,
-    /// The nonce of the latest query for `born`.
+    /// The nonce of the latest query for `valid_from`.
     birth_nonce: Option<Nonce>,
     reports: Reports,
     /// The responses to earlier queries, and when the next one was sent.
     earlier_reports: Vec<(Instant, Reports)>,
-    /// The `born` of the latest request.
-    born: Seq,
+    /// The `valid_from` of the latest request.
+    valid_from: Seq,
     /// The highest revision that a watch has accepted.
     pub(super) watched_revision: u64,
 }
@@ -91,15 +91,15 @@ impl Checker {
         let inbox = self.traffic.inboxes.entry(client).or_default();
         match message {
             ClientMessage::Request(request) => {
-                let born = request.body.session.born;
+                let valid_from = request.body.session.valid_from;
                 inbox.acknowledged = inbox.acknowledged.max(request.body.acknowledged);
-                if std::mem::replace(&mut inbox.born, born) != born {
+                if std::mem::replace(&mut inbox.valid_from, valid_from) != valid_from {
                     // A liar's report may have waited for a confirmation, and count for the new
                     // session.
                     if let Some(senders) = inbox.senders.get_mut(&(Content::Expired, inbox.epoch)) {
                         senders.retain(|sender| self.roster.faulty.contains(sender));
                     }
-                    self.check_born(client, born);
+                    self.check_born(client, valid_from);
                 }
                 self.record_request(&request.body);
                 self.check_signed_once(&request.body);
@@ -154,7 +154,7 @@ impl Checker {
                 }
             }
             // Replicas report the same about numbers that the process has acknowledged itself.
-            ToClient::Refused(epoch, number, Refusal::Expired) => {
+            ToClient::Refused(epoch, number, SessionRefusal::Expired) => {
                 let is_open = *number > inbox.acknowledged;
                 if *epoch == known && is_open {
                     count(Content::Expired);
@@ -248,7 +248,7 @@ impl Checker {
         &mut self,
         client: ClientProcess,
         ticket: Ticket,
-        refusal: Refusal,
+        refusal: SessionRefusal,
     ) {
         let numbers = match ticket {
             Ticket::Submitted(_) => self.traffic.numbers[&(client, ticket)].clone(),
@@ -264,8 +264,8 @@ impl Checker {
             let needed = if is_ordered { self.weak_quorum(epoch) } else { self.quorum(epoch) };
             senders.len() >= needed && self.confirmed_until(client, epoch).is_some()
         });
-        let is_justified =
-            are_enough || (refusal == Refusal::Expired && self.was_told(client, Content::Expired));
+        let is_justified = are_enough
+            || (refusal == SessionRefusal::Expired && self.was_told(client, Content::Expired));
         if !is_justified {
             self.fail_client(format!("{client:?} gave up after too few refusals: {refusal:?}"));
         }
@@ -321,9 +321,9 @@ impl Checker {
         }
     }
 
-    /// Checks that the `born` of a new session follows from the responses to a recent query, in an
-    /// epoch that was confirmed then (CL-16).
-    fn check_born(&mut self, client: ClientProcess, born: Seq) {
+    /// Checks that the `valid_from` of a new session follows from the responses to a recent query,
+    /// in an epoch that was confirmed then (CL-16).
+    fn check_born(&mut self, client: ClientProcess, valid_from: Seq) {
         let Inbox { now, reports, earlier_reports, .. } = &self.traffic.inboxes[&client];
         let follows_from = |reports: &Reports, epoch: Epoch| {
             let count = |is_counted: &dyn Fn(Seq, Seq) -> bool| {
@@ -333,14 +333,14 @@ impl Checker {
                 counted.map(|(_, by, ..)| by).collect::<BTreeSet<_>>().len()
             };
             self.confirmed_until(client, epoch).is_some_and(|until| now.since(until) < MAX_IDLE)
-                && count(&|executed, _| executed.next() >= born) >= self.weak_quorum(epoch)
-                && count(&|_, bound| bound < born) >= self.quorum(epoch)
+                && count(&|executed, _| executed.next() >= valid_from) >= self.weak_quorum(epoch)
+                && count(&|_, bound| bound < valid_from) >= self.quorum(epoch)
         };
         let recent = earlier_reports.iter().filter(|(ended, _)| now.since(*ended) < MAX_IDLE);
         let follows = (recent.map(|(_, reports)| reports).chain([reports]))
             .any(|reports| reports.iter().any(|report| follows_from(reports, report.0)));
         if !follows {
-            let problem = format!("{client:?} chose {born:?} after {reports:?}");
+            let problem = format!("{client:?} chose {valid_from:?} after {reports:?}");
             self.fail_client(problem);
         }
     }

@@ -15,7 +15,7 @@ use quorate_replica::{Notice, Participation, Replica};
 use quorate_session::{
     Done, ReadFailure, ReadResponse, ReadSource, ReplicaResponses, Ticket, TicketOutcome,
 };
-use quorate_state::{KeyRange, RawService, RawSnapshot, Refusal};
+use quorate_state::{KeyRange, RawService, RawSnapshot, SessionRefusal};
 use std::collections::BTreeSet;
 
 /// Maximum waiting reads that a replica answers in one step.
@@ -215,10 +215,10 @@ impl Checker {
                 reported.0 == executed
                     && sessions.is_none_or(|(floor, _)| bound.0 == floor.0.midpoint(executed))
             }
-            ToClient::Refused(_, number, Refusal::Expired) => {
+            ToClient::Refused(_, number, SessionRefusal::Expired) => {
                 self.may_report_expiry(to, *number, executed)
             }
-            ToClient::Refused(_, _, Refusal::Unlisted) => {
+            ToClient::Refused(_, _, SessionRefusal::Unlisted) => {
                 let key = self.traffic.processes.get(&to).and_then(|process| process.key);
                 key.is_none_or(|key| !self.replay.has_key(client, key, executed))
             }
@@ -256,7 +256,7 @@ impl Checker {
 
     /// Checks that a replica refuses a request for its key only if it may answer reads (CL-12).
     pub(super) fn check_refusal(&mut self, id: ReplicaId, replica: &Replica, message: &ToClient) {
-        if let ToClient::Refused(_, _, Refusal::Unlisted) = message {
+        if let ToClient::Refused(_, _, SessionRefusal::Unlisted) = message {
             let may_vote = *replica.participation() == Participation::Voting;
             self.check_may_answer_reads(id, replica.executed().0, may_vote);
         }
@@ -303,7 +303,7 @@ impl Checker {
         client: ClientProcess,
         message: &VerifiedClientMessage,
     ) {
-        if let VerifiedClientMessage::Grant(grant) = message {
+        if let VerifiedClientMessage::Credit(grant) = message {
             self.traffic.topics.insert((client, grant.stream.watch), grant.topic.clone());
         }
         let Some(query) = Query::asked(client, message) else { return };

@@ -11,7 +11,7 @@ use quorate_core::crypto::Signature;
 use quorate_core::types::{Digest, Epoch, Nonce, ReplicaId, Seq};
 use quorate_core::wire;
 use quorate_message::batch::NULL;
-use quorate_message::{Batch, LedgerRecord, LedgerResponse, PeerMessage, Reject, ToClient};
+use quorate_message::{Batch, DropReason, LedgerRecord, LedgerResponse, PeerMessage, ToClient};
 use quorate_replica::Outgoing;
 
 /// The signatures of [`votes_in`], in the same order.
@@ -164,8 +164,8 @@ impl Checker {
     }
 
     /// Checks that no replica closes the connection of a correct one (LI-4).
-    pub fn check_rejection(&mut self, id: ReplicaId, from: ReplicaId, reject: Reject) {
-        if matches!(reject, Reject::BadSignature | Reject::Malformed)
+    pub fn check_rejection(&mut self, id: ReplicaId, from: ReplicaId, reject: DropReason) {
+        if matches!(reject, DropReason::BadSignature | DropReason::Malformed)
             && !self.roster.faulty.contains(&from)
             && !self.roster.exempted.contains_key(&from)
         {

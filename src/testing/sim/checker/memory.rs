@@ -4,8 +4,8 @@
 use super::{Checker, Invariant};
 use quorate_core::invariants::{Inspection, Invariants};
 use quorate_core::types::{ClientId, ClientProcess, Instant, ReplicaId, Span};
-use quorate_driver::{QueueLimits, Source};
-use quorate_link::Room;
+use quorate_driver::{MessageSource, QueueLimits};
+use quorate_link::Capacity;
 use quorate_replica::{Effects, Outgoing, Remote, Replica};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -41,7 +41,7 @@ impl Checker {
     }
 
     /// One frame may exceed the limit of bytes.
-    pub fn check_queue(&mut self, id: ReplicaId, name: &str, sizes: &[usize], room: Room) {
+    pub fn check_queue(&mut self, id: ReplicaId, name: &str, sizes: &[usize], room: Capacity) {
         let frames = sizes.len();
         let bytes = sizes.iter().sum::<usize>();
         if frames > room.frames || (frames > 1 && bytes > room.bytes) {
@@ -54,15 +54,15 @@ impl Checker {
     pub fn check_inbox(
         &mut self,
         id: ReplicaId,
-        queues: &[(Source, Vec<usize>)],
+        queues: &[(MessageSource, Vec<usize>)],
         limits: &QueueLimits,
     ) {
         let mut of_clients = Vec::new();
         for (source, sizes) in queues {
             self.check_queue(id, "inbox of a source", sizes, limits.inbox);
-            of_clients.extend(sizes.iter().filter(|_| matches!(source, Source::Client(_))));
+            of_clients.extend(sizes.iter().filter(|_| matches!(source, MessageSource::Client(_))));
         }
-        let room = Room { frames: usize::MAX, bytes: limits.inbox_client_bytes };
+        let room = Capacity { frames: usize::MAX, bytes: limits.inbox_client_bytes };
         self.check_queue(id, "inbox of all clients", &of_clients, room);
     }
 

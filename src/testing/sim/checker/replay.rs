@@ -378,7 +378,7 @@ impl Replay {
             Ok(session) => session,
             Err(event) => {
                 // The numbers of a session that is not born yet are open.
-                if request.session.born.0 > self.executed {
+                if request.session.valid_from.0 > self.executed {
                     self.pay_at_least(client, paid_for_size);
                 }
                 return self.events.count(event);

@@ -3,7 +3,7 @@
 use super::{Checker, Invariant};
 use quorate_core::types::{Epoch, ReplicaId};
 use quorate_core::wire;
-use quorate_message::{Reject, ToClient};
+use quorate_message::{DropReason, ToClient};
 
 impl Checker {
     /// Checks the size of a frame for a client, and the memory for decoding it.
@@ -27,7 +27,7 @@ impl Checker {
     }
 
     /// Checks why a session has rejected a message.
-    pub fn check_rejected(&mut self, from: ReplicaId, message: &ToClient, reject: Reject) {
+    pub fn check_rejected(&mut self, from: ReplicaId, message: &ToClient, reject: DropReason) {
         if reject.is_forgery() && !self.roster.faulty.contains(&from) {
             self.fail(Invariant::Clients, format!("a client blames {from:?} for {message:?}"));
         }

@@ -58,7 +58,7 @@ pub(super) struct ClientSessions {
 
 impl ClientSessions {
     fn floor(&self) -> Seq {
-        self.evicted.iter().map(|id| id.born).max().unwrap_or_default()
+        self.evicted.iter().map(|id| id.valid_from).max().unwrap_or_default()
     }
 
     /// Returns a copy of the session for a request in the batch `seq`, or why the request has no
@@ -66,12 +66,12 @@ impl ClientSessions {
     pub(super) fn open(&self, id: SessionId, seq: u64) -> Result<Session, &'static str> {
         match self.live.iter().find(|session| session.id.process == id.process) {
             Some(session) if session.id == id => Ok(session.clone()),
-            Some(session) if session.id.born > id.born => {
+            Some(session) if session.id.valid_from > id.valid_from => {
                 Err("session replaced before its request")
             }
             _ if self.evicted.contains(&id) => Err("session evicted before its request"),
-            _ if id.born <= self.floor() => Err("session born below the floor"),
-            _ if id.born.0 > seq => Err("session born in the future"),
+            _ if id.valid_from <= self.floor() => Err("session born below the floor"),
+            _ if id.valid_from.0 > seq => Err("session born in the future"),
             _ => Ok(Session { id, acknowledged: 0, kept: BTreeMap::new() }),
         }
     }
@@ -228,7 +228,8 @@ impl Checker {
         match sessions.iter().find(|session| session.id.process == to.process) {
             Some(session) if session.id == *id => number <= session.acknowledged,
             current => {
-                id.born <= *floor || current.is_some_and(|current| current.id.born > id.born)
+                id.valid_from <= *floor
+                    || current.is_some_and(|current| current.id.valid_from > id.valid_from)
             }
         }
     }

@@ -28,7 +28,7 @@ use quorate_replica::ViewChangeReason;
 use quorate_replica::{Notice, Outgoing};
 use quorate_session::Ticket;
 use quorate_session::{Done, TicketOutcome};
-use quorate_state::{Refusal, Tree};
+use quorate_state::{SessionRefusal, Tree};
 
 const A: Digest = Digest([1; 32]);
 const B: Digest = Digest([2; 32]);

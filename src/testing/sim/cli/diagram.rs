@@ -1,7 +1,9 @@
 //! Draws a recorded run with the console's space-time diagram, in one self-contained HTML file.
 
 use quorate_core::types::{Digest, Seq, View};
-use quorate_diagram::{Arrow, ArrowKind, LaneKind, Lifeline, Mark, MarkKind, Trace, Violation};
+use quorate_diagram::{
+    Annotation, Arrow, ArrowKind, LaneKind, Lifeline, MarkKind, Trace, Violation,
+};
 use quorate_message::{Batch, Fetch, PeerMessage, ReplyOutcome, Request};
 use quorate_sim::Report;
 use quorate_sim::recording::{Content, Entry, Event, Notice, Participant, Recording};
@@ -33,7 +35,7 @@ pub fn trace(title: String, report: &Report, recording: &Recording) -> Trace {
         let at_us = report.simulated.0;
         let invariant = format!("{:?}", violation.invariant);
         trace.now_us = at_us;
-        trace.marks.push(Mark {
+        trace.marks.push(Annotation {
             id: "violation".into(),
             kind: MarkKind::Violation,
             lane: None,
@@ -188,14 +190,14 @@ fn describe_batch(batch: Option<&Batch>) -> String {
     }
 }
 
-fn mark(index: usize, lane: Option<Participant>, entry: &Entry) -> Option<Mark> {
+fn mark(index: usize, lane: Option<Participant>, entry: &Entry) -> Option<Annotation> {
     let (kind, view, seq, text) = match &entry.event {
         Event::Message { .. } => return None,
         Event::Fault(_, text) => (MarkKind::Fault, None, None, text.clone()),
         Event::Heal(_, text) => (MarkKind::Heal, None, None, text.clone()),
         Event::Notice(_, notice) => describe_notice(notice)?,
     };
-    Some(Mark {
+    Some(Annotation {
         id: format!("m{index}"),
         kind,
         lane: lane.map(lane_id),

@@ -7,7 +7,7 @@ use crate::Options;
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_driver::QueueLimits;
-use quorate_link::Room;
+use quorate_link::Capacity;
 use quorate_message::Parameters;
 use quorate_replica::{Remote, ReplicaSettings};
 
@@ -183,13 +183,16 @@ fn add_fault(random: &mut Random, plan: &mut Plan, fault: impl Fn(ReplicaId) -> 
 }
 
 fn shrink_queues(random: &mut Random, plan: &mut Plan) {
-    plan.peer_outbox = Room { frames: one_of(random, &[128, 1_024]), bytes: 256 << 10 };
+    plan.peer_outbox = Capacity { frames: one_of(random, &[128, 1_024]), bytes: 256 << 10 };
     plan.limits = QueueLimits {
         step_events: one_of(random, &[8, 512]),
         step_result_bytes: one_of(random, &[0, 500, 1 << 20]),
-        inbox: Room { frames: one_of(random, &[4, 16]), bytes: one_of(random, &[2_000, 20_000]) },
+        inbox: Capacity {
+            frames: one_of(random, &[4, 16]),
+            bytes: one_of(random, &[2_000, 20_000]),
+        },
         inbox_client_bytes: one_of(random, &[1_000, 10_000]),
-        process_outbox: Room { frames: 32, bytes: 32 << 10 },
+        process_outbox: Capacity { frames: 32, bytes: 32 << 10 },
         client_outbox_bytes: one_of(random, &[48 << 10, 1 << 20]),
         waiting_answers: one_of(random, &[4, 16]),
         inline_bytes: one_of(random, &[500, 2_000, 64 << 10]),

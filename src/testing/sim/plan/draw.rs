@@ -11,7 +11,7 @@ use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
 use quorate_driver::QueueLimits;
-use quorate_link::Room;
+use quorate_link::Capacity;
 use quorate_message::Parameters;
 use quorate_replica::ReplicaSettings;
 use quorate_state::REPLY_OVERHEAD;
@@ -61,7 +61,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         has_lock: random.in_thousand(300),
         skips_key_wait: options.directed || options.seed % 8 != 3,
         limits: QueueLimits::DEFAULT,
-        peer_outbox: Room::PEER,
+        peer_outbox: Capacity::PEER,
         tcp: None,
         decliners: Vec::new(),
         has_hostile_party: false,

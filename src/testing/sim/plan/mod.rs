@@ -33,7 +33,7 @@ use quorate_core::model::Signatures;
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_driver::QueueLimits;
-use quorate_link::Room;
+use quorate_link::Capacity;
 use quorate_message::Parameters;
 use quorate_replica::ReplicaSettings;
 use std::collections::BTreeSet;
@@ -155,7 +155,7 @@ pub struct Plan {
     pub skips_key_wait: bool,
     /// The queues of each server.
     pub limits: QueueLimits,
-    pub peer_outbox: Room,
+    pub peer_outbox: Capacity,
     /// Connections with costs, instead of the lossy network.
     pub tcp: Option<Tcp>,
     /// The replicas that decline their turn as the primary (VC-22). There may be more than `f`.
@@ -165,7 +165,8 @@ pub struct Plan {
     /// Whether hostile parties are the only fault, so that the bounds on their share and on all
     /// waits must hold.
     pub has_hostile_party: bool,
-    /// Whether those parties are given grown timeouts and outages, so that only the worst case holds.
+    /// Whether those parties are given grown timeouts and outages, so that only the worst case
+    /// holds.
     pub enforces_worst_case: bool,
     /// Whether the run tests view changes at their real size, each of which must then succeed.
     pub is_large_cluster: bool,

@@ -20,7 +20,7 @@ use quorate_session as client;
 use quorate_session::{
     Done, Query, ReadFailure, ReadSource, Recipient, Session, Ticket, TicketOutcome,
 };
-use quorate_state::{KeyRange, Refusal};
+use quorate_state::{KeyRange, SessionRefusal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -547,14 +547,14 @@ impl World {
             TicketOutcome::ReadFailure(ReadFailure::TimedOut) if pending.steps.is_empty() => {
                 return self.coverage.count("list timed out");
             }
-            TicketOutcome::Unknown { declined: Some(Refusal::Expired) }
-            | TicketOutcome::ReadFailure(ReadFailure::Declined(Refusal::Expired)) => {
+            TicketOutcome::Unknown { declined: Some(SessionRefusal::Expired) }
+            | TicketOutcome::ReadFailure(ReadFailure::Declined(SessionRefusal::Expired)) => {
                 self.coverage.count("session expired under a request");
                 return self.record_unanswered(pending);
             }
             // The checker has compared each refusal of a correct replica with the client's keys.
-            TicketOutcome::Unknown { declined: Some(Refusal::Unlisted) }
-            | TicketOutcome::ReadFailure(ReadFailure::Declined(Refusal::Unlisted)) => {
+            TicketOutcome::Unknown { declined: Some(SessionRefusal::Unlisted) }
+            | TicketOutcome::ReadFailure(ReadFailure::Declined(SessionRefusal::Unlisted)) => {
                 return self.time_out(index, ticket, pending);
             }
             TicketOutcome::Unknown { .. }

@@ -15,7 +15,7 @@ use quorate_core::types::{
 use quorate_core::wire::Blob;
 use quorate_kv::KvOperation;
 use quorate_kv::random_operations as operations;
-use quorate_message::stream::{Grant, StreamId};
+use quorate_message::stream::{StreamId, WatchCredit};
 use quorate_message::{ClientMessage, Command, LedgerQuery, Request, Signed};
 use quorate_replica::Remote;
 use quorate_state::stream::Position;
@@ -197,8 +197,8 @@ impl World {
                 let latest = self.checker.executed();
                 let Hostile { random, session, .. } = &mut self.hostile[nth];
                 session.process = ProcessId(u128::from(random.below(6)));
-                let births = [session.born.0, latest + 1, latest + 3, latest / 2, u64::MAX];
-                session.born = Seq(random.pick(&births).copied().unwrap_or(0));
+                let births = [session.valid_from.0, latest + 1, latest + 3, latest / 2, u64::MAX];
+                session.valid_from = Seq(random.pick(&births).copied().unwrap_or(0));
                 let first = random.between(1, 3);
                 self.send_hostile_request(nth, first, 0, "session", &all);
             }
@@ -264,7 +264,7 @@ impl World {
         prefix: &str,
         random: &mut Random,
     ) {
-        let grant = Grant {
+        let grant = WatchCredit {
             stream: StreamId { watch, restarts: 0 },
             topic: draw_topic(random, &["", prefix, &format!("{prefix}a"), &format!("{prefix}b")]),
             from: Position {
@@ -275,7 +275,7 @@ impl World {
             credit: u64::MAX,
             is_carrier: random.in_thousand(500),
         };
-        let message = Rc::new(ClientMessage::Grant(grant));
+        let message = Rc::new(ClientMessage::Credit(grant));
         for to in self.replicas() {
             self.send_to_replica(from, to, &message);
         }

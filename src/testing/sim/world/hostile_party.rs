@@ -21,7 +21,8 @@ const PAUSE: Span = Span::milliseconds(100);
 const BACKLOG: usize = 30;
 
 /// It comes last in every round of sessions, and never expires.
-const LAST_SESSION: SessionId = SessionId { process: ProcessId(u128::MAX), born: Seq(u64::MAX) };
+const LAST_SESSION: SessionId =
+    SessionId { process: ProcessId(u128::MAX), valid_from: Seq(u64::MAX) };
 
 /// Above the leases of all other clients.
 const FIRST_LEASE: u64 = 1 << 32;
@@ -57,8 +58,8 @@ impl Draft {
     /// Any numbers, lane, session and size.
     fn arbitrary(random: &mut Random, executed: u64) -> Draft {
         let births = [1, executed / 64 * 64, executed + 1, executed + 3, u64::MAX];
-        let born = Seq(*random.pick(&births).expect("several"));
-        let session = SessionId { process: ProcessId(random.below(8).into()), born };
+        let valid_from = Seq(*random.pick(&births).expect("several"));
+        let session = SessionId { process: ProcessId(random.below(8).into()), valid_from };
         let acknowledged = *random.pick(&[0, 1, executed, u64::MAX - 600]).expect("several");
         let operations = match random.below(200) {
             0 => vec![put_of(random.below(1 << 20))],
@@ -176,7 +177,8 @@ impl World {
     fn keep_round_from_ending(&mut self, nth: usize, primary: ReplicaId) {
         let Some(replica) = &self.nodes[usize::from(primary.0)].replica else { return };
         for _ in replica.memory_usage().waiting..BACKLOG {
-            let session = SessionId { born: LAST_SESSION.born, ..self.new_hostile_session(nth) };
+            let session =
+                SessionId { valid_from: LAST_SESSION.valid_from, ..self.new_hostile_session(nth) };
             self.send_draft(nth, Draft::new(session, 1, vec![Blob::default(); 256]), &[primary]);
         }
     }
@@ -184,7 +186,7 @@ impl World {
     fn new_hostile_session(&mut self, nth: usize) -> SessionId {
         self.hostile[nth].number += 1;
         let process = ProcessId(self.hostile[nth].number.into());
-        SessionId { process, born: Seq(self.checker.executed() + 1) }
+        SessionId { process, valid_from: Seq(self.checker.executed() + 1) }
     }
 
     fn send_draft(&mut self, nth: usize, draft: Draft, to: &[ReplicaId]) {

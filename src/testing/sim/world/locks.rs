@@ -9,7 +9,7 @@ use crate::plan::Fault;
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{Action, KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation};
-use quorate_session::lease::{LeaseTime, Place, Renewal, enter_queue, key_in_queue, queue};
+use quorate_session::lease::{LeaseTime, QueuePosition, Renewal, enter_queue, key_in_queue, queue};
 
 const NAME: &[u8] = b"lock";
 
@@ -114,14 +114,14 @@ impl World {
         }
         let wait = (renewals <= MAX_RENEWALS).then_some(LockStep::Wait { renewals, time });
         let key = key_in_queue(NAME, lease_of(client));
-        let place = (renewals > 0).then(|| Place::of(&key, last.items(), *revision));
+        let place = (renewals > 0).then(|| QueuePosition::of(&key, last.items(), *revision));
         let next = match place {
-            Some(Place::First { created, .. }) if time.is_held(self.now) => {
+            Some(QueuePosition::First { created, .. }) if time.is_held(self.now) => {
                 self.record_holder(Holder { client, token: created, until: time.held_until() });
                 self.links.random.in_thousand(RELEASING).then_some(LockStep::Release)
             }
-            None | Some(Place::First { .. } | Place::Behind { .. }) => wait,
-            Some(Place::Nowhere) => {
+            None | Some(QueuePosition::First { .. } | QueuePosition::Behind { .. }) => wait,
+            Some(QueuePosition::Nowhere) => {
                 self.coverage.count_once("run a waiter for a lock that lost its key");
                 Some(LockStep::Release)
             }

@@ -80,7 +80,7 @@ use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientProcess, Epoch, Instant, ReplicaId, Span};
 use quorate_message::{
-    ClientMessage, ClientProfile, Genesis, PeerMessage, Reject, ToClient, VerifiedGenesis,
+    ClientMessage, ClientProfile, DropReason, Genesis, PeerMessage, ToClient, VerifiedGenesis,
 };
 use quorate_state::{KeyRange, Right};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -222,7 +222,7 @@ pub struct World {
     collusion: Arc<Mutex<Collusion>>,
     coverage: Coverage,
     reached: ReachedStates,
-    rejects: BTreeMap<Reject, u64>,
+    rejects: BTreeMap<DropReason, u64>,
     /// Leases that a client renewed when their end was reported.
     renewed: BTreeSet<u64>,
     holder: Option<Holder>,

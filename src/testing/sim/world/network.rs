@@ -11,7 +11,7 @@ use quorate_core::random::Random;
 use quorate_core::types::{ClientId, ClientProcess, Epoch, Instant, ReplicaId, Span};
 use quorate_core::wire;
 use quorate_message::batch::NULL;
-use quorate_message::{ClientMessage, PeerMessage, Reject, ToClient, Verifier};
+use quorate_message::{ClientMessage, DropReason, PeerMessage, ToClient, Verifier};
 use quorate_replica::{Notice, Remote};
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -27,7 +27,7 @@ pub(super) struct Packet {
     pub(super) frame: Bytes,
     info: MessageInfo,
     origin: Origin,
-    verdict: OnceCell<Result<(), Reject>>,
+    verdict: OnceCell<Result<(), DropReason>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Packet {
         Packet::new(epoch, message, frame, Origin::Outbox)
     }
 
-    fn verify(&self, verifier: &Verifier<Signatures>) -> Result<(), Reject> {
+    fn verify(&self, verifier: &Verifier<Signatures>) -> Result<(), DropReason> {
         *self.verdict.get_or_init(|| {
             let message = verifier.decode_peer(&self.frame)?;
             verifier.verify_messages(vec![((), message)]).remove(0).1.map(drop)

@@ -12,7 +12,7 @@ use crate::plan::CrashPoint;
 use quorate_core::types::{Instant, Principal, ReplicaId, Span};
 use quorate_driver::{EventLoop, LoopProgress, Server, Stage, StopError};
 use quorate_link::Outbox;
-use quorate_message::Reject;
+use quorate_message::DropReason;
 use quorate_replica::{Effects, Input, Notice, Outgoing, Remote};
 use quorate_storage::Worker;
 use std::cell::RefCell;
@@ -209,7 +209,7 @@ impl World {
                     self.add_job(host, delay, Job::Run(work));
                 }
                 Request::CountRejected(from, reject) => {
-                    if reject == Reject::BadSignature {
+                    if reject == DropReason::BadSignature {
                         self.expect_penalty(host, from);
                     }
                     if let Principal::Replica(from) = from {

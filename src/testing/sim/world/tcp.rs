@@ -8,7 +8,7 @@ use crate::plan::Tcp;
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_core::wire::Priority;
 use quorate_link::limits::SENDING_INTERVAL;
-use quorate_link::{Backoff, PIECE_BYTES, Room};
+use quorate_link::{Backoff, Capacity, PIECE_BYTES};
 use quorate_message::transport::SMALL_BYTES;
 use quorate_replica::Remote;
 use std::collections::{BTreeMap, VecDeque};
@@ -195,7 +195,7 @@ impl World {
     ) {
         let now = self.now;
         let stream = self.stream_mut(path);
-        if stream.frames.len() < Room::UNSENT_REQUESTS.frames {
+        if stream.frames.len() < Capacity::UNSENT_REQUESTS.frames {
             let pieces = (bytes - 1) / PIECE_BYTES;
             for _ in 0..pieces {
                 stream.add(Frame { delivery: None, bytes: PIECE_BYTES, priority }, now)
@@ -312,7 +312,7 @@ impl World {
             _ = self.connections.streams.remove(&path);
         }
         self.log(|| format!("the connection {ends:?} is reset"));
-        self.resize_outbox(ends, Room::DISCONNECTED);
+        self.resize_outbox(ends, Capacity::DISCONNECTED);
         self.close_socket(ends.0, host_of(ends.1));
     }
 
@@ -325,7 +325,7 @@ impl World {
         }
     }
 
-    fn resize_outbox(&self, (from, to): Ends, room: Room) {
+    fn resize_outbox(&self, (from, to): Ends, room: Capacity) {
         let (Remote::Replica(from), planned) = (from, self.plan.peer_outbox) else { return };
         if let Some(outbox) =
             self.nodes[host_of(from)].running.as_ref().and_then(|process| process.peers.get(&to))
@@ -400,7 +400,7 @@ impl World {
         } else if connection.dial_at <= self.now && is_accepted {
             connection.open = Some((self.now, processes));
             connection.flows_from = self.now.plus(near.plus(far).times(HANDSHAKE_LATENCIES));
-            self.resize_outbox(ends, Room::PEER);
+            self.resize_outbox(ends, Capacity::PEER);
         } else if connection.dial_at <= self.now {
             let pause = connection.backoff.next_pause(Span::ZERO, self.links.random.any());
             connection.dial_at = self.now.plus(pause);

@@ -9,7 +9,7 @@ use quorate_message::batch::NULL;
 use quorate_message::{Batch, BatchItem, Command, CommandResult, Genesis, ReplyOutcome, Request};
 use quorate_state::stream::{Position, Topic};
 use quorate_state::work::CAP;
-use quorate_state::{Base, Refusal, clients};
+use quorate_state::{Base, SessionRefusal, clients};
 use std::fmt::{self, Debug, Display, Formatter};
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ pub enum Answer {
     Store(Blob),
     Command(Blob),
     Clients(Blob),
-    NotExecuted(Refusal),
+    NotExecuted(SessionRefusal),
 }
 
 impl Answer {

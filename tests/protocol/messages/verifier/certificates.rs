@@ -4,14 +4,14 @@
 use super::{clusters, refused};
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Timestamp, View};
 use quorate_message::{
-    Batch, Commit, CommitCertificate, Endorsement, Parameters, PeerMessage, Prepare,
-    PreparedCertificate, ReceiptBody, Reject, Signed, Verified,
+    Batch, Commit, CommitCertificate, DropReason, Endorsement, Parameters, PeerMessage, Prepare,
+    PreparedCertificate, ReceiptBody, Signed, Verified,
 };
 use world::certificates::{CLIENTS, digest, endorsement, endorsements, parameters, receipt_body};
 use world::{Cluster, committed_of, prepared_of, receipted_of, stable_of};
 
 /// Verifies a certificate with the given content and members.
-type JudgeParts = fn(&Cluster, View, Seq, Digest, Vec<Endorsement>) -> Result<(), Reject>;
+type JudgeParts = fn(&Cluster, View, Seq, Digest, Vec<Endorsement>) -> Result<(), DropReason>;
 
 /// One kind of certificate.
 struct Kind {
@@ -79,7 +79,7 @@ const KINDS: [Kind; 4] = [
 ];
 
 /// Verifies a certificate with these members.
-type Judge<'a> = &'a dyn Fn(Vec<Endorsement>) -> Result<(), Reject>;
+type Judge<'a> = &'a dyn Fn(Vec<Endorsement>) -> Result<(), DropReason>;
 
 /// Runs a check for each kind of certificate and cluster size, with the members of a valid one.
 fn for_each_kind(check: impl Fn(&Cluster, &Kind, Vec<Endorsement>, Judge<'_>)) {
@@ -111,13 +111,13 @@ fn rejects_certificate_with_one_member_less_or_more() {
     for_each_kind(|cluster, kind, members, judge| {
         let mut few = members.clone();
         few.pop();
-        assert_eq!(judge(few), Err(Reject::BadCertificate), "{}", kind.name);
-        assert_eq!(judge(vec![]), Err(Reject::BadCertificate), "{}", kind.name);
+        assert_eq!(judge(few), Err(DropReason::BadCertificate), "{}", kind.name);
+        assert_eq!(judge(vec![]), Err(DropReason::BadCertificate), "{}", kind.name);
         let last = cluster.size() - 1;
         assert!(members.iter().all(|member| member.by.0 < last), "{} is no member", last);
         let mut many = members;
         many.extend((kind.sign)(cluster, &[last], VIEW, SEQ, digest("a")));
-        assert_eq!(judge(many), Err(Reject::BadCertificate), "{}", kind.name);
+        assert_eq!(judge(many), Err(DropReason::BadCertificate), "{}", kind.name);
     });
 }
 
@@ -127,13 +127,13 @@ fn rejects_repeated_or_unordered_members() {
     for_each_kind(|_, kind, members, judge| {
         let mut doubled = members.clone();
         doubled[1] = doubled[0];
-        assert_eq!(judge(doubled), Err(Reject::BadCertificate), "{}", kind.name);
+        assert_eq!(judge(doubled), Err(DropReason::BadCertificate), "{}", kind.name);
         let mut swapped = members.clone();
         swapped.swap(0, 1);
-        assert_eq!(judge(swapped), Err(Reject::BadCertificate), "{}", kind.name);
+        assert_eq!(judge(swapped), Err(DropReason::BadCertificate), "{}", kind.name);
         let mut reversed = members;
         reversed.reverse();
-        assert_eq!(judge(reversed), Err(Reject::BadCertificate), "{}", kind.name);
+        assert_eq!(judge(reversed), Err(DropReason::BadCertificate), "{}", kind.name);
     });
 }
 
@@ -143,7 +143,7 @@ fn rejects_unlisted_member() {
     for_each_kind(|cluster, kind, mut members, judge| {
         let stranger = (kind.sign)(cluster, &[cluster.stranger()], VIEW, SEQ, digest("a"));
         *members.last_mut().expect("a quorum") = stranger[0];
-        assert_eq!(judge(members), Err(Reject::UnknownAuthor), "{}", kind.name);
+        assert_eq!(judge(members), Err(DropReason::UnknownAuthor), "{}", kind.name);
     });
 }
 
@@ -154,10 +154,10 @@ fn rejects_certificate_with_one_invalid_signature() {
         for place in 0..members.len() {
             let mut broken = members.clone();
             broken[place].signature.0[40] ^= 1;
-            assert_eq!(judge(broken), Err(Reject::BadSignature), "{} at {place}", kind.name);
+            assert_eq!(judge(broken), Err(DropReason::BadSignature), "{} at {place}", kind.name);
             let mut others = members.clone();
             others[place].signature = members[(place + 1) % members.len()].signature;
-            assert_eq!(judge(others), Err(Reject::BadSignature), "{} at {place}", kind.name);
+            assert_eq!(judge(others), Err(DropReason::BadSignature), "{} at {place}", kind.name);
         }
     });
 }
@@ -179,7 +179,7 @@ fn rejects_signatures_for_other_view_number_or_digest() {
             for (view, seq, digest) in others {
                 let signed = (kind.sign)(&cluster, &members, view, seq, digest);
                 let verdict = (kind.judge)(&cluster, VIEW, SEQ, a, signed);
-                assert_eq!(verdict, Err(Reject::BadSignature), "{} {view} {seq}", kind.name);
+                assert_eq!(verdict, Err(DropReason::BadSignature), "{} {view} {seq}", kind.name);
             }
         }
     }
@@ -191,7 +191,7 @@ fn rejects_prepares_in_commit_certificate() {
     for cluster in clusters() {
         let members = (KINDS[0].sign)(&cluster, &cluster.lowest(), VIEW, SEQ, digest("a"));
         let verdict = (KINDS[1].judge)(&cluster, VIEW, SEQ, digest("a"), members);
-        assert_eq!(verdict, Err(Reject::BadSignature));
+        assert_eq!(verdict, Err(DropReason::BadSignature));
     }
 }
 
@@ -205,7 +205,7 @@ fn rejects_prepare_of_primary() {
         members.sort_unstable();
         let signed = endorsements(&members, |by| cluster.prepare(by, VIEW.0, SEQ.0, digest("a")));
         let verdict = (KINDS[0].judge)(&cluster, VIEW, SEQ, digest("a"), signed);
-        assert_eq!(verdict, Err(Reject::BadCertificate));
+        assert_eq!(verdict, Err(DropReason::BadCertificate));
     }
 }
 
@@ -220,11 +220,11 @@ fn prepared_certificate_needs_pre_prepare_of_primary() {
         let mut forged = cluster.pre_prepare(VIEW.0, SEQ.0, a);
         forged.signature.0[0] ^= 1;
         let verdict = cluster.verifier.verify(prepared_of(forged, prepares.clone()));
-        assert_eq!(refused(verdict), Reject::BadSignature);
+        assert_eq!(refused(verdict), DropReason::BadSignature);
         let mut usurped = cluster.pre_prepare(VIEW.0, SEQ.0, a).body;
         usurped.by = ReplicaId(cluster.size() - 1);
         let verdict = cluster.verifier.verify(prepared_of(cluster.sign(usurped), prepares));
-        assert_eq!(refused(verdict), Reject::WrongRole);
+        assert_eq!(refused(verdict), DropReason::WrongRole);
     }
 }
 
@@ -245,7 +245,7 @@ fn rejects_certificates_for_impossible_numbers_and_views() {
             for (view, seq) in places {
                 let signed = (kind.sign)(&cluster, &members, view, seq, digest("a"));
                 let verdict = (kind.judge)(&cluster, view, seq, digest("a"), signed);
-                assert_eq!(verdict, Err(Reject::OutOfRange), "{} {view} {seq}", kind.name);
+                assert_eq!(verdict, Err(DropReason::OutOfRange), "{} {view} {seq}", kind.name);
             }
         }
     }
@@ -271,12 +271,12 @@ fn rejects_receipts_with_different_contents() {
             ReceiptBody { result: digest("another"), ..body },
         ];
         for other in others {
-            assert_eq!(judge(other, members.clone()), Err(Reject::BadSignature), "{other:?}");
+            assert_eq!(judge(other, members.clone()), Err(DropReason::BadSignature), "{other:?}");
             // One member with another content invalidates the certificate.
             let mut mixed = members.clone();
             let by = mixed[1].by;
             mixed[1] = endorsement(&cluster.sign(ReceiptBody { by, ..other }));
-            assert_eq!(judge(body, mixed), Err(Reject::BadSignature), "{other:?}");
+            assert_eq!(judge(body, mixed), Err(DropReason::BadSignature), "{other:?}");
         }
     }
 }
@@ -289,8 +289,8 @@ fn rejects_receipts_for_number_zero() {
         let sign = |by: &u16| cluster.sign(ReceiptBody { by: ReplicaId(*by), ..zero });
         let members = cluster.lowest().iter().map(|by| endorsement(&sign(by))).collect();
         let forged = receipted_of(zero, members);
-        assert_eq!(refused(cluster.verifier.verify(forged)), Reject::OutOfRange);
-        assert_eq!(refused(cluster.verifier.verify(sign(&1))), Reject::OutOfRange);
+        assert_eq!(refused(cluster.verifier.verify(forged)), DropReason::OutOfRange);
+        assert_eq!(refused(cluster.verifier.verify(sign(&1))), DropReason::OutOfRange);
     }
 }
 
@@ -302,9 +302,9 @@ fn rejects_receipts_of_other_cluster() {
     assert_eq!(cluster.genesis.replicas, other.genesis.replicas);
     let receipted = other.any_receipted(SEQ.0, digest("a"));
     assert!(other.verifier.verify(receipted.clone()).is_ok());
-    assert_eq!(refused(cluster.verifier.verify(receipted)), Reject::BadSignature);
+    assert_eq!(refused(cluster.verifier.verify(receipted)), DropReason::BadSignature);
     let receipt = other.receipt(1, SEQ.0, digest("a"));
-    assert_eq!(refused(cluster.verifier.verify(receipt)), Reject::BadSignature);
+    assert_eq!(refused(cluster.verifier.verify(receipt)), DropReason::BadSignature);
 }
 
 /// `P4`
@@ -328,10 +328,10 @@ fn rejects_batch_that_does_not_match_its_digest() {
     assert_eq!(judge(batch.digest(), Some(&batch)), Ok(()));
     assert_eq!(judge(empty.digest(), Some(&empty)), Ok(()));
     assert_eq!(judge(NULL, None), Ok(()));
-    assert_eq!(judge(batch.digest(), Some(&other)), Err(Reject::WrongDigest));
-    assert_eq!(judge(batch.digest(), None), Err(Reject::WrongDigest));
-    assert_eq!(judge(NULL, Some(&batch)), Err(Reject::WrongDigest));
-    assert_eq!(judge(NULL, Some(&empty)), Err(Reject::WrongDigest));
+    assert_eq!(judge(batch.digest(), Some(&other)), Err(DropReason::WrongDigest));
+    assert_eq!(judge(batch.digest(), None), Err(DropReason::WrongDigest));
+    assert_eq!(judge(NULL, Some(&batch)), Err(DropReason::WrongDigest));
+    assert_eq!(judge(NULL, Some(&empty)), Err(DropReason::WrongDigest));
 }
 
 #[test]

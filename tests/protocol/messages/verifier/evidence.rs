@@ -4,7 +4,7 @@ use super::{clusters, refused};
 use crate::samples::Samples;
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_message::{
-    Author, Checkpoint, Commit, Evidence, PeerMessage, PrePrepare, Prepare, Reject, Signed,
+    Author, Checkpoint, Commit, DropReason, Evidence, PeerMessage, PrePrepare, Prepare, Signed,
 };
 use world::Cluster;
 use world::certificates::digest;
@@ -59,14 +59,14 @@ fn messages_without_conflict_are_no_evidence() {
         for other in harmless {
             for evidence in pairs(&cluster, place, other) {
                 let verdict = cluster.verifier.peer(PeerMessage::Evidence(evidence));
-                assert_eq!(refused(verdict), Reject::NoConflict, "{other:?}");
+                assert_eq!(refused(verdict), DropReason::NoConflict, "{other:?}");
             }
         }
         // Votes in different views do not conflict. Checkpoints have no view.
         let elsewhere = (ReplicaId(1), View(2), Seq(4), b);
         let [pre_prepares, prepares, commits, _] = pairs(&cluster, place, elsewhere);
         for evidence in [pre_prepares, prepares, commits] {
-            assert_eq!(refused(cluster.verifier.verify(evidence)), Reject::NoConflict);
+            assert_eq!(refused(cluster.verifier.verify(evidence)), DropReason::NoConflict);
         }
     }
 }
@@ -80,10 +80,10 @@ fn view_changes_conflict_only_within_one_view() {
         let evidence = Evidence::ViewChange(Box::new(view_change.clone()), Box::new(other));
         cluster.verifier.verify(evidence).map(drop)
     };
-    assert_eq!(judge(view_change.clone()), Err(Reject::NoConflict));
+    assert_eq!(judge(view_change.clone()), Err(DropReason::NoConflict));
     assert_eq!(judge(cluster.view_change_with(2, 2, None, vec![])), Ok(()));
-    assert_eq!(judge(cluster.view_change_with(2, 3, None, vec![])), Err(Reject::NoConflict));
-    assert_eq!(judge(cluster.view_change_with(1, 2, None, vec![])), Err(Reject::NoConflict));
+    assert_eq!(judge(cluster.view_change_with(2, 3, None, vec![])), Err(DropReason::NoConflict));
+    assert_eq!(judge(cluster.view_change_with(1, 2, None, vec![])), Err(DropReason::NoConflict));
 }
 
 /// B3
@@ -96,10 +96,10 @@ fn evidence_needs_two_signatures_of_the_accused() {
     for evidence in
         [Evidence::Commit(one.clone(), forged.clone()), Evidence::Commit(forged, one.clone())]
     {
-        assert_eq!(refused(cluster.verifier.verify(evidence)), Reject::BadSignature);
+        assert_eq!(refused(cluster.verifier.verify(evidence)), DropReason::BadSignature);
     }
     let stranger = |text| cluster.commit(cluster.stranger(), 0, 1, digest(text));
     let evidence = Evidence::Commit(stranger("a"), stranger("b"));
-    assert_eq!(refused(cluster.verifier.verify(evidence)), Reject::UnknownAuthor);
+    assert_eq!(refused(cluster.verifier.verify(evidence)), DropReason::UnknownAuthor);
     assert!(cluster.verifier.verify(Evidence::Commit(one, other)).is_ok());
 }

@@ -10,7 +10,7 @@ mod views;
 use crate::samples::Samples;
 use quorate_core::types::{ClientId, Nonce, ReplicaId, Seq, View};
 use quorate_core::wire::{self, List};
-use quorate_message::{Author, Fetch, PeerMessage, Reject, StatusMessage};
+use quorate_message::{Author, DropReason, Fetch, PeerMessage, StatusMessage};
 use world::certificates::{digest, request_body};
 use world::{Cluster, stable_of};
 
@@ -21,7 +21,7 @@ fn clusters() -> [Cluster; 2] {
 
 /// The reason why a message is refused.
 #[track_caller]
-fn refused<T: std::fmt::Debug>(result: Result<T, Reject>) -> Reject {
+fn refused<T: std::fmt::Debug>(result: Result<T, DropReason>) -> DropReason {
     result.expect_err("it must be refused")
 }
 
@@ -36,7 +36,7 @@ fn vote_needs_signature_of_named_replica() {
                 let expected = if signer == Author::Replica(ReplicaId(named)) {
                     Ok(())
                 } else {
-                    Err(Reject::BadSignature)
+                    Err(DropReason::BadSignature)
                 };
                 let commit = cluster.sign_as(signer, cluster.commit(named, 1, 1, a).body);
                 let checkpoint = cluster.sign_as(signer, cluster.checkpoint(named, 4, a).body);
@@ -64,10 +64,10 @@ fn client_key_signs_no_votes_and_replica_key_no_requests() {
     let cluster = Cluster::of(4);
     let request = request_body(1, 1, 0, &["a"]);
     let request = cluster.sign_as(Author::Replica(ReplicaId(1)), request);
-    assert_eq!(refused(cluster.verifier.verify(request)), Reject::BadSignature);
+    assert_eq!(refused(cluster.verifier.verify(request)), DropReason::BadSignature);
     let vote = cluster.commit(1, 1, 1, digest("a")).body;
     let vote = cluster.sign_as(Author::Client(ClientId(1)), vote);
-    assert_eq!(refused(cluster.verifier.peer(PeerMessage::Commit(vote))), Reject::BadSignature);
+    assert_eq!(refused(cluster.verifier.peer(PeerMessage::Commit(vote))), DropReason::BadSignature);
 }
 
 /// P7
@@ -86,7 +86,7 @@ fn only_primary_proposes_and_only_backups_prepare() {
                 let (right, wrong) =
                     if is_primary { (proposal, prepare) } else { (prepare, proposal) };
                 assert!(cluster.verifier.peer(right).is_ok());
-                assert_eq!(refused(cluster.verifier.peer(wrong)), Reject::WrongRole);
+                assert_eq!(refused(cluster.verifier.peer(wrong)), DropReason::WrongRole);
             }
         }
     }
@@ -100,7 +100,7 @@ fn rejects_impossible_numbers_and_views() {
     let status = Samples::new().status();
     let last = u64::MAX / 2 - 1;
     // The highest valid number, and the first one above it.
-    for (number, expected) in [(last, Ok(())), (last + 1, Err(Reject::OutOfRange))] {
+    for (number, expected) in [(last, Ok(())), (last + 1, Err(DropReason::OutOfRange))] {
         let peer = |message| cluster.verifier.peer(message).map(drop);
         let backup = (cluster.primary(number) + 1) % cluster.size();
         assert_eq!(peer(PeerMessage::Commit(cluster.commit(1, number, 1, a))), expected);
@@ -138,11 +138,11 @@ fn rejects_impossible_numbers_and_views() {
         assert_eq!(peer(PeerMessage::StartAnswer(Box::new(answer))), expected);
     }
     let genesis = PeerMessage::Commit(cluster.commit(1, 1, 0, a));
-    assert_eq!(refused(cluster.verifier.peer(genesis)), Reject::OutOfRange);
+    assert_eq!(refused(cluster.verifier.peer(genesis)), DropReason::OutOfRange);
     let end = PeerMessage::Checkpoint(cluster.checkpoint(1, u64::MAX - 3, a));
-    assert_eq!(refused(cluster.verifier.peer(end)), Reject::OutOfRange);
+    assert_eq!(refused(cluster.verifier.peer(end)), DropReason::OutOfRange);
     let end = StatusMessage { executed: Seq(u64::MAX), ..status };
-    assert_eq!(refused(cluster.verifier.peer(PeerMessage::Status(end))), Reject::OutOfRange);
+    assert_eq!(refused(cluster.verifier.peer(PeerMessage::Status(end))), DropReason::OutOfRange);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn rejects_checkpoint_between_intervals() {
     for seq in 0..=16 {
         let vote = cluster.checkpoint(1, seq, digest("state"));
         let verdict = cluster.verifier.peer(PeerMessage::Checkpoint(vote)).map(drop);
-        let expected = if seq != 0 && seq % 4 == 0 { Ok(()) } else { Err(Reject::OutOfRange) };
+        let expected = if seq != 0 && seq % 4 == 0 { Ok(()) } else { Err(DropReason::OutOfRange) };
         assert_eq!(verdict, expected, "{seq}");
     }
 }
@@ -166,8 +166,8 @@ fn rejects_status_with_too_many_slots_or_replicas() {
         PeerMessage::Status(StatusMessage { slots, view_changes, ..Samples::new().status() })
     };
     assert!(cluster.verifier.peer(status(8, 4)).is_ok());
-    assert_eq!(refused(cluster.verifier.peer(status(9, 4))), Reject::TooLarge);
-    assert_eq!(refused(cluster.verifier.peer(status(8, 5))), Reject::TooLarge);
+    assert_eq!(refused(cluster.verifier.peer(status(9, 4))), DropReason::TooLarge);
+    assert_eq!(refused(cluster.verifier.peer(status(8, 5))), DropReason::TooLarge);
 }
 
 #[test]
@@ -179,11 +179,11 @@ fn rejects_start_answer_with_one_invalid_part() {
 
     let mut seven = samples.start_answer();
     seven.held.0.push(samples.held().swap_remove(0));
-    assert_eq!(refused(judge(seven)), Reject::TooLarge);
+    assert_eq!(refused(judge(seven)), DropReason::TooLarge);
 
     let mut few = samples.start_answer();
     few.stable = Some(stable_of(Seq(8), digest("state"), vec![]));
-    assert_eq!(refused(judge(few)), Reject::BadCertificate);
+    assert_eq!(refused(judge(few)), DropReason::BadCertificate);
 
     for place in 0..6 {
         let mut forged = samples.start_answer();
@@ -191,7 +191,7 @@ fn rejects_start_answer_with_one_invalid_part() {
         // The last byte is the end of the outermost signature.
         *bytes.last_mut().expect("not empty") ^= 1;
         forged.held.0[place] = wire::decode(&bytes, wire::MAX_BYTES).expect("any signature");
-        assert_eq!(refused(judge(forged)), Reject::BadSignature, "{place}");
+        assert_eq!(refused(judge(forged)), DropReason::BadSignature, "{place}");
     }
     let mut nonce = samples.start_answer();
     nonce.nonce = Nonce(u64::MAX);

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Timestamp, View};
 use quorate_core::wire;
 use quorate_message::{
-    Author, Batch, BatchItem, PeerMessage, PrePrepare, ReceivedMessage, Reject, UnverifiedMessage,
-    Verifier,
+    Author, Batch, BatchItem, DropReason, PeerMessage, PrePrepare, ReceivedMessage,
+    UnverifiedMessage, Verifier,
 };
 use world::certificates::request_body;
 
@@ -26,7 +26,7 @@ fn frames(samples: &Samples) -> Vec<(From, Bytes)> {
 }
 
 /// A verdict as text, to compare it.
-fn text(verdict: Result<ReceivedMessage, Reject>) -> String {
+fn text(verdict: Result<ReceivedMessage, DropReason>) -> String {
     format!("{verdict:?}")
 }
 

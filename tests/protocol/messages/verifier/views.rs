@@ -6,13 +6,13 @@ use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_core::wire::List;
 use quorate_message::batch::NULL;
 use quorate_message::{
-    Author, CheckpointCertificate, NewView, PeerMessage, PreparedCertificate, Reject, Signed,
+    Author, CheckpointCertificate, DropReason, NewView, PeerMessage, PreparedCertificate, Signed,
     ViewChange,
 };
 use world::certificates::{digest, endorsements};
 use world::{Cluster, stable_of};
 
-fn judge_view_change(cluster: &Cluster, view_change: Signed<ViewChange>) -> Result<(), Reject> {
+fn judge_view_change(cluster: &Cluster, view_change: Signed<ViewChange>) -> Result<(), DropReason> {
     cluster.verifier.peer(PeerMessage::ViewChange(view_change)).map(drop)
 }
 
@@ -21,14 +21,14 @@ fn verdict_on(
     view: u64,
     stable: Option<CheckpointCertificate>,
     prepared: Vec<PreparedCertificate>,
-) -> Result<(), Reject> {
+) -> Result<(), DropReason> {
     judge_view_change(cluster, cluster.view_change_with(1, view, stable, prepared))
 }
 
 #[test]
 fn rejects_view_change_for_view_zero() {
     for cluster in clusters() {
-        assert_eq!(verdict_on(&cluster, 0, None, vec![]), Err(Reject::BadViewChange));
+        assert_eq!(verdict_on(&cluster, 0, None, vec![]), Err(DropReason::BadViewChange));
         assert_eq!(verdict_on(&cluster, 1, None, vec![]), Ok(()));
     }
 }
@@ -39,12 +39,12 @@ fn rejects_prepared_certificates_outside_window() {
         let a = digest("a");
         let prepared = |seq| vec![cluster.any_prepared(1, seq, a)];
         for (seq, fits) in [(1, true), (8, true), (9, false)] {
-            let expected = if fits { Ok(()) } else { Err(Reject::BadViewChange) };
+            let expected = if fits { Ok(()) } else { Err(DropReason::BadViewChange) };
             assert_eq!(verdict_on(&cluster, 2, None, prepared(seq)), expected, "{seq}");
         }
         let stable = || Some(cluster.any_stable(8, digest("state")));
         for (seq, fits) in [(7, false), (8, false), (9, true), (16, true), (17, false)] {
-            let expected = if fits { Ok(()) } else { Err(Reject::BadViewChange) };
+            let expected = if fits { Ok(()) } else { Err(DropReason::BadViewChange) };
             assert_eq!(verdict_on(&cluster, 2, stable(), prepared(seq)), expected, "{seq}");
         }
     }
@@ -55,7 +55,7 @@ fn rejects_prepared_certificates_outside_window() {
 fn rejects_prepared_certificate_of_requested_or_later_view() {
     for cluster in clusters() {
         for (view, fits) in [(0, true), (4, true), (5, false), (6, false)] {
-            let expected = if fits { Ok(()) } else { Err(Reject::BadViewChange) };
+            let expected = if fits { Ok(()) } else { Err(DropReason::BadViewChange) };
             let prepared = vec![cluster.any_prepared(view, 1, digest("a"))];
             assert_eq!(verdict_on(&cluster, 5, None, prepared), expected, "{view}");
         }
@@ -72,12 +72,12 @@ fn rejects_unordered_or_repeated_prepared_certificates() {
         assert_eq!(verdict_on(&cluster, 3, None, prepared(&[(2, 1), (0, 3), (1, 8)])), Ok(()));
         for bad in [[(0, 3), (0, 1)], [(0, 3), (0, 3)], [(0, 3), (1, 3)]] {
             let verdict = verdict_on(&cluster, 3, None, prepared(&bad));
-            assert_eq!(verdict, Err(Reject::BadViewChange), "{bad:?}");
+            assert_eq!(verdict, Err(DropReason::BadViewChange), "{bad:?}");
         }
         let whole: Vec<(u64, u64)> = (1..=8).map(|seq| (0, seq)).collect();
         assert_eq!(verdict_on(&cluster, 3, None, prepared(&whole)), Ok(()));
         let over: Vec<(u64, u64)> = (1..=9).map(|seq| (0, seq)).collect();
-        assert_eq!(verdict_on(&cluster, 3, None, prepared(&over)), Err(Reject::BadViewChange));
+        assert_eq!(verdict_on(&cluster, 3, None, prepared(&over)), Err(DropReason::BadViewChange));
     }
 }
 
@@ -94,10 +94,10 @@ fn rejects_checkpoint_without_valid_certificate() {
             endorsements(&cluster.lowest(), |by| cluster.checkpoint(by, 4_000_000, state));
         few.pop();
         let few = stable_of(Seq(4_000_000), state, few);
-        assert_eq!(verdict_on(&cluster, 1, Some(few), vec![]), Err(Reject::BadCertificate));
+        assert_eq!(verdict_on(&cluster, 1, Some(few), vec![]), Err(DropReason::BadCertificate));
         let bound = endorsements(&cluster.lowest(), |by| cluster.checkpoint(by, 4, state));
         let bound = stable_of(Seq(4_000_000), state, bound);
-        assert_eq!(verdict_on(&cluster, 1, Some(bound), vec![]), Err(Reject::BadSignature));
+        assert_eq!(verdict_on(&cluster, 1, Some(bound), vec![]), Err(DropReason::BadSignature));
     }
 }
 
@@ -113,7 +113,7 @@ fn rejects_view_change_with_forged_certificate() {
             world::prepared_of(cluster.pre_prepare(0, 2, digest("a")), prepares)
         };
         let verdict = verdict_on(&cluster, 1, None, vec![good.clone(), forged]);
-        assert_eq!(verdict, Err(Reject::BadSignature));
+        assert_eq!(verdict, Err(DropReason::BadSignature));
         assert_eq!(verdict_on(&cluster, 1, None, vec![good]), Ok(()));
     }
 }
@@ -149,18 +149,18 @@ impl NewViewCase {
         self.cluster.new_view_with(self.view, self.changes.clone(), &self.proposals)
     }
 
-    fn judge(&self) -> Result<(), Reject> {
+    fn judge(&self) -> Result<(), DropReason> {
         self.judge_signed(self.sign())
     }
 
-    fn judge_signed(&self, new_view: Signed<NewView>) -> Result<(), Reject> {
+    fn judge_signed(&self, new_view: Signed<NewView>) -> Result<(), DropReason> {
         self.cluster.verifier.peer(PeerMessage::NewView(new_view)).map(drop)
     }
 }
 
 /// Changes a valid new-view, and checks that the verifier rejects it for this reason.
 #[track_caller]
-fn rejected_after(cause: Reject, change: impl Fn(&mut NewViewCase)) {
+fn rejected_after(cause: DropReason, change: impl Fn(&mut NewViewCase)) {
     for n in [4, 7] {
         let mut case = valid_case(n);
         assert_eq!(case.judge(), Ok(()), "the unchanged new-view is valid");
@@ -172,17 +172,17 @@ fn rejected_after(cause: Reject, change: impl Fn(&mut NewViewCase)) {
 /// V7
 #[test]
 fn rejects_new_view_without_exactly_one_ordered_quorum() {
-    rejected_after(Reject::BadNewView, |case| drop(case.changes.pop()));
-    rejected_after(Reject::BadNewView, |case| {
+    rejected_after(DropReason::BadNewView, |case| drop(case.changes.pop()));
+    rejected_after(DropReason::BadNewView, |case| {
         let last = case.cluster.size() - 1;
         case.changes.push(case.cluster.view_change_with(last, 3, None, vec![]));
     });
-    rejected_after(Reject::BadNewView, |case| case.changes.swap(1, 2));
-    rejected_after(Reject::BadNewView, |case| {
+    rejected_after(DropReason::BadNewView, |case| case.changes.swap(1, 2));
+    rejected_after(DropReason::BadNewView, |case| {
         // A quorum only if one replica counts twice.
         case.changes[2] = case.changes[1].clone();
     });
-    rejected_after(Reject::BadNewView, |case| {
+    rejected_after(DropReason::BadNewView, |case| {
         case.changes.push(case.changes.last().expect("a quorum").clone());
     });
 }
@@ -191,7 +191,7 @@ fn rejects_new_view_without_exactly_one_ordered_quorum() {
 #[test]
 fn rejects_new_view_with_view_change_for_other_view() {
     for view in [2, 4, 7] {
-        rejected_after(Reject::BadNewView, |case| {
+        rejected_after(DropReason::BadNewView, |case| {
             let by = case.cluster.quorum() - 1;
             *case.changes.last_mut().expect("a quorum") =
                 case.cluster.view_change_with(by, view, None, vec![]);
@@ -202,23 +202,23 @@ fn rejects_new_view_with_view_change_for_other_view() {
 /// V7
 #[test]
 fn rejects_new_view_with_invalid_view_change() {
-    rejected_after(Reject::BadSignature, |case| {
+    rejected_after(DropReason::BadSignature, |case| {
         case.changes[2].signature.0[0] ^= 1;
     });
-    rejected_after(Reject::BadSignature, |case| {
+    rejected_after(DropReason::BadSignature, |case| {
         let body = case.changes[2].body.clone();
         case.changes[2] = case.cluster.sign_as(Author::Replica(ReplicaId(0)), body);
     });
-    rejected_after(Reject::UnknownAuthor, |case| {
+    rejected_after(DropReason::UnknownAuthor, |case| {
         let stranger = case.cluster.stranger();
         *case.changes.last_mut().expect("a quorum") =
             case.cluster.view_change_with(stranger, 3, None, vec![]);
     });
-    rejected_after(Reject::BadViewChange, |case| {
+    rejected_after(DropReason::BadViewChange, |case| {
         let late = case.cluster.any_prepared(3, 1, digest("late"));
         case.changes[2] = case.cluster.view_change_with(2, 3, None, vec![late]);
     });
-    rejected_after(Reject::BadCertificate, |case| {
+    rejected_after(DropReason::BadCertificate, |case| {
         let few = stable_of(Seq(8), digest("state"), vec![]);
         case.changes[2] = case.cluster.view_change_with(2, 3, Some(few), vec![]);
     });
@@ -228,32 +228,32 @@ fn rejects_new_view_with_invalid_view_change() {
 #[test]
 fn rejects_new_view_with_wrong_choice_of_batches() {
     // The null batch of the gap is missing or replaced.
-    rejected_after(Reject::BadNewView, |case| {
+    rejected_after(DropReason::BadNewView, |case| {
         case.proposals.remove(1);
     });
-    rejected_after(Reject::BadNewView, |case| case.proposals[1].1 = digest("a"));
+    rejected_after(DropReason::BadNewView, |case| case.proposals[1].1 = digest("a"));
     // The certificate of the lower view is chosen, or the null batch.
-    rejected_after(Reject::BadNewView, |case| case.proposals[0].1 = digest("a"));
-    rejected_after(Reject::BadNewView, |case| case.proposals[0].1 = NULL);
+    rejected_after(DropReason::BadNewView, |case| case.proposals[0].1 = digest("a"));
+    rejected_after(DropReason::BadNewView, |case| case.proposals[0].1 = NULL);
     // The last number is missing, or there is one more.
-    rejected_after(Reject::BadNewView, |case| {
+    rejected_after(DropReason::BadNewView, |case| {
         case.proposals.pop();
     });
-    rejected_after(Reject::BadNewView, |case| case.proposals.push((8, NULL)));
-    rejected_after(Reject::BadNewView, |case| case.proposals.push((8, digest("new"))));
+    rejected_after(DropReason::BadNewView, |case| case.proposals.push((8, NULL)));
+    rejected_after(DropReason::BadNewView, |case| case.proposals.push((8, digest("new"))));
     // Numbers up to the stable checkpoint are proposed again.
-    rejected_after(Reject::BadNewView, |case| case.proposals.insert(0, (3, digest("c"))));
-    rejected_after(Reject::BadNewView, |case| case.proposals.insert(0, (4, NULL)));
+    rejected_after(DropReason::BadNewView, |case| case.proposals.insert(0, (3, digest("c"))));
+    rejected_after(DropReason::BadNewView, |case| case.proposals.insert(0, (4, NULL)));
     // Wrong order, a repeated number, or no proposals.
-    rejected_after(Reject::BadNewView, |case| case.proposals.swap(0, 2));
-    rejected_after(Reject::BadNewView, |case| case.proposals.insert(0, (5, digest("b"))));
-    rejected_after(Reject::BadNewView, |case| case.proposals.clear());
+    rejected_after(DropReason::BadNewView, |case| case.proposals.swap(0, 2));
+    rejected_after(DropReason::BadNewView, |case| case.proposals.insert(0, (5, digest("b"))));
+    rejected_after(DropReason::BadNewView, |case| case.proposals.clear());
 }
 
 /// V6
 #[test]
 fn highest_checkpoint_determines_first_chosen_number() {
-    rejected_after(Reject::BadNewView, |case| {
+    rejected_after(DropReason::BadNewView, |case| {
         case.changes[1] = case.cluster.view_change_with(1, 3, None, vec![]);
     });
     for n in [4, 7] {
@@ -282,18 +282,18 @@ fn rejects_new_view_with_proposals_of_other_author_or_view() {
             proposal.by = ReplicaId(0);
             body.pre_prepares.0[0] = cluster.sign(proposal);
         });
-        assert_eq!(other_author, Err(Reject::BadNewView));
+        assert_eq!(other_author, Err(DropReason::BadNewView));
         let other_signer = verdict_after(&|body| {
             let proposal = body.pre_prepares[0].body;
             body.pre_prepares.0[0] = cluster.sign_as(Author::Replica(ReplicaId(0)), proposal);
         });
-        assert_eq!(other_signer, Err(Reject::BadSignature));
+        assert_eq!(other_signer, Err(DropReason::BadSignature));
         let other_view = verdict_after(&|body| {
             let mut proposal = body.pre_prepares[0].body;
             proposal.view = View(3 + u64::from(n));
             body.pre_prepares.0[0] = cluster.sign(proposal);
         });
-        assert_eq!(other_view, Err(Reject::BadNewView));
+        assert_eq!(other_view, Err(DropReason::BadNewView));
     }
 }
 
@@ -316,15 +316,15 @@ fn rejects_new_view_not_signed_by_its_primary() {
                 .collect();
             body.pre_prepares = proposals;
             let signed = case.cluster.sign(body);
-            assert_eq!(case.judge_signed(signed), Err(Reject::WrongRole));
+            assert_eq!(case.judge_signed(signed), Err(DropReason::WrongRole));
         }
         let body = case.sign().body;
         let forged = case.cluster.sign_as(Author::Replica(ReplicaId(1)), body);
-        assert_eq!(case.judge_signed(forged), Err(Reject::BadSignature));
+        assert_eq!(case.judge_signed(forged), Err(DropReason::BadSignature));
         let first = case.cluster.new_view_with(0, vec![], &[]);
-        assert_eq!(case.judge_signed(first), Err(Reject::BadNewView));
+        assert_eq!(case.judge_signed(first), Err(DropReason::BadNewView));
         let far = case.cluster.new_view_with(u64::MAX / 2, vec![], &[]);
-        assert_eq!(case.judge_signed(far), Err(Reject::OutOfRange));
+        assert_eq!(case.judge_signed(far), Err(DropReason::OutOfRange));
     }
 }
 

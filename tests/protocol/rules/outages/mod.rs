@@ -18,7 +18,7 @@ mod run;
 
 use history::History;
 use inputs::Inputs;
-use oracle::{Contents, Continuation, Refusal};
+use oracle::{Contents, Continuation, SessionRefusal};
 use quorate_core::random::Random;
 use quorate_core::types::{Seq, Timestamp};
 use quorate_kv::KeyValue;
@@ -144,7 +144,7 @@ fn restore_in(
     restore(genesis, &service, cluster.signatures.clone(), inputs, options, |_| Ok(None))
 }
 
-fn restore_from(run: &Run, inputs: &Inputs, until: Until) -> Result<Restored, Refusal> {
+fn restore_from(run: &Run, inputs: &Inputs, until: Until) -> Result<Restored, SessionRefusal> {
     let cluster = run.cluster.with_file(inputs.proofs_in_cluster_file.clone());
     let files = inputs.files.iter().enumerate().map(|(index, file)| RestoreInput {
         name: index.to_string(),
@@ -152,14 +152,14 @@ fn restore_from(run: &Run, inputs: &Inputs, until: Until) -> Result<Restored, Re
         records: Box::new(file.records.iter().cloned().map(Ok)),
     });
     restore_in(&cluster, files.collect(), until).map_err(|error| match error {
-        RestoreError::Gap(_) => Refusal::Gap,
-        RestoreError::BeforeStart => Refusal::BeforeStart,
-        RestoreError::BeyondEnd(end) => Refusal::BeyondEnd(end),
-        RestoreError::Replaced { decided } => Refusal::Replaced { decided },
-        RestoreError::ViewChange { after, .. } => Refusal::ViewChange { after },
+        RestoreError::Gap(_) => SessionRefusal::Gap,
+        RestoreError::BeforeStart => SessionRefusal::BeforeStart,
+        RestoreError::BeyondEnd(end) => SessionRefusal::BeyondEnd(end),
+        RestoreError::Replaced { decided } => SessionRefusal::Replaced { decided },
+        RestoreError::ViewChange { after, .. } => SessionRefusal::ViewChange { after },
         RestoreError::Incomplete { end, proof } => match proof {
-            LaterDecision::Epoch(_) => Refusal::UnreachedEpoch { end },
-            LaterDecision::Batch { .. } => Refusal::UnreachedBatch { end },
+            LaterDecision::Epoch(_) => SessionRefusal::UnreachedEpoch { end },
+            LaterDecision::Batch { .. } => SessionRefusal::UnreachedBatch { end },
         },
         other => panic!("genuine inputs are refused: {other}"),
     })
@@ -193,7 +193,7 @@ fn check(run: &Run, inputs: &Inputs, until: Until, acknowledged: Seq, reached: &
         }
         Err(refusal) => {
             reached.note_refusal(&refusal);
-            if let Refusal::ViewChange { .. } = refusal {
+            if let SessionRefusal::ViewChange { .. } = refusal {
                 check(run, inputs, Until::Seq(history.end), acknowledged, reached);
             }
             if let Some(advised) = refusal.advised_end().map(Until::Seq) {
@@ -225,14 +225,14 @@ impl Reached {
         holds
     }
 
-    fn note_refusal(&mut self, refusal: &Refusal) {
-        self.note("stop in a gap", *refusal == Refusal::Gap);
-        self.note("stop before the start", *refusal == Refusal::BeforeStart);
-        self.note("stop beyond the end", matches!(refusal, Refusal::BeyondEnd(_)));
-        self.note("refuted by an epoch", matches!(refusal, Refusal::Replaced { .. }));
-        self.note("unreached epoch", matches!(refusal, Refusal::UnreachedEpoch { .. }));
-        self.note("unreached batch", matches!(refusal, Refusal::UnreachedBatch { .. }));
-        self.note("doubtful view change", matches!(refusal, Refusal::ViewChange { .. }));
+    fn note_refusal(&mut self, refusal: &SessionRefusal) {
+        self.note("stop in a gap", *refusal == SessionRefusal::Gap);
+        self.note("stop before the start", *refusal == SessionRefusal::BeforeStart);
+        self.note("stop beyond the end", matches!(refusal, SessionRefusal::BeyondEnd(_)));
+        self.note("refuted by an epoch", matches!(refusal, SessionRefusal::Replaced { .. }));
+        self.note("unreached epoch", matches!(refusal, SessionRefusal::UnreachedEpoch { .. }));
+        self.note("unreached batch", matches!(refusal, SessionRefusal::UnreachedBatch { .. }));
+        self.note("doubtful view change", matches!(refusal, SessionRefusal::ViewChange { .. }));
     }
 
     fn note_success(&mut self, restored: &Restored, contents: &Contents) {

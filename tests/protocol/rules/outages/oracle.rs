@@ -31,7 +31,7 @@ pub struct Contents {
 
 /// A `RestoreError` with the numbers that it advises.
 #[derive(PartialEq, Debug)]
-pub enum Refusal {
+pub enum SessionRefusal {
     Gap,
     BeforeStart,
     BeyondEnd(Seq),
@@ -41,14 +41,18 @@ pub enum Refusal {
     ViewChange { after: Seq },
 }
 
-impl Refusal {
+impl SessionRefusal {
     /// The number that the error's text suggests for `--until-seq`.
     pub fn advised_end(&self) -> Option<Seq> {
         match *self {
-            Refusal::Gap | Refusal::BeforeStart | Refusal::BeyondEnd(_) => None,
-            Refusal::Replaced { decided } => Some(decided),
-            Refusal::UnreachedEpoch { end } | Refusal::UnreachedBatch { end } => Some(end),
-            Refusal::ViewChange { after } => Some(after),
+            SessionRefusal::Gap | SessionRefusal::BeforeStart | SessionRefusal::BeyondEnd(_) => {
+                None
+            }
+            SessionRefusal::Replaced { decided } => Some(decided),
+            SessionRefusal::UnreachedEpoch { end } | SessionRefusal::UnreachedBatch { end } => {
+                Some(end)
+            }
+            SessionRefusal::ViewChange { after } => Some(after),
         }
     }
 }
@@ -181,11 +185,15 @@ impl Contents {
     }
 
     /// The number that the operator has named. A time names one only if a later batch is reached.
-    fn named_end(&self, history: &Continuation, until: Until) -> Result<Option<Seq>, Refusal> {
+    fn named_end(
+        &self,
+        history: &Continuation,
+        until: Until,
+    ) -> Result<Option<Seq>, SessionRefusal> {
         let first_beyond = history.states.values().find(|state| is_beyond(state, until));
         let (named, last_needed) = match (until, first_beyond.map(Executor::executed)) {
             (Until::Seq(seq), _) if seq > history.end => {
-                return Err(Refusal::BeyondEnd(history.end));
+                return Err(SessionRefusal::BeyondEnd(history.end));
             }
             (Until::Seq(seq), _) => (seq, seq),
             (_, Some(next)) => (Seq(next.0 - 1), next),
@@ -194,32 +202,34 @@ impl Contents {
         let start = self.states.range(..=named).next_back().copied().unwrap_or(Seq::GENESIS);
         let is_covered = (start.0 + 1..=last_needed.0).all(|seq| self.is_decided(Seq(seq)));
         if named < self.latest_state() && !is_covered {
-            return Err(Refusal::Gap);
+            return Err(SessionRefusal::Gap);
         }
         if named == Seq::GENESIS && matches!(until, Until::Time(_)) {
-            return Err(Refusal::BeforeStart);
+            return Err(SessionRefusal::BeforeStart);
         }
         Ok(Some(named))
     }
 
     /// The last number that the restore must include (RS-2).
-    pub fn verdict(&self, history: &Continuation, until: Until) -> Result<Seq, Refusal> {
+    pub fn verdict(&self, history: &Continuation, until: Until) -> Result<Seq, SessionRefusal> {
         let named = self.named_end(history, until)?;
         let last = named.unwrap_or(history.end);
         if history.is_refuted && last > history.decided {
-            return Err(Refusal::Replaced { decided: history.decided });
+            return Err(SessionRefusal::Replaced { decided: history.decided });
         }
         if named.is_none() {
             let end = history.view_change_after.unwrap_or(last);
             if self.epoch_starts.last() > Some(&last) {
-                return Err(Refusal::UnreachedEpoch { end });
+                return Err(SessionRefusal::UnreachedEpoch { end });
             }
             if self.above(last).is_some_and(|left_out| left_out.decided > 0) {
-                return Err(Refusal::UnreachedBatch { end });
+                return Err(SessionRefusal::UnreachedBatch { end });
             }
         }
         match history.view_change_after {
-            Some(after) if !matches!(until, Until::Seq(_)) => Err(Refusal::ViewChange { after }),
+            Some(after) if !matches!(until, Until::Seq(_)) => {
+                Err(SessionRefusal::ViewChange { after })
+            }
             _ => Ok(last),
         }
     }

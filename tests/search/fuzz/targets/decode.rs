@@ -9,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 use quorate_core::types::Epoch;
 use quorate_core::wire::{self, Wire};
 use quorate_kv::{KvOperation, KvResult};
-use quorate_message::{ClientMessage, Evidence, Genesis, PeerMessage, Reject, ToClient};
+use quorate_message::{ClientMessage, Evidence, Genesis, PeerMessage, DropReason, ToClient};
 use quorate_net::client_query;
 use quorate_net::hello;
 use quorate_net::node_status::{EvidenceRecord, NodeStatus};
@@ -31,7 +31,7 @@ fn canonical<T: Wire>(bytes: &[u8]) -> Option<T> {
 fn unpack(frame: &[u8]) {
     static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| Cluster::of(4));
     let verdict = CLUSTER.verifier.decode_peer(frame);
-    if matches!(verdict, Err(Reject::Malformed | Reject::TooLarge)) {
+    if matches!(verdict, Err(DropReason::Malformed | DropReason::TooLarge)) {
         return;
     }
     let Ok((Epoch::FIRST, message)) = PeerMessage::from_trusted_frame(frame) else { return };

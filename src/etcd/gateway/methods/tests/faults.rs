@@ -7,7 +7,7 @@ use quorate_core::random::Random;
 use quorate_core::types::Span;
 use quorate_kv::{KvOperation, KvRefusal, LimitError, PolicyError};
 use quorate_session::{ReadFailure, SubmitError};
-use quorate_state::{Denial, KeyRange, Refusal};
+use quorate_state::{Denial, KeyRange, SessionRefusal};
 use std::time::Duration;
 use tonic::Code;
 
@@ -102,11 +102,11 @@ fn errors() -> Vec<Error> {
     let denied = |denial| Error::Refused(KvRefusal::Denied(denial));
     vec![
         Error::Unknown { declined: None, missing: missing() },
-        Error::Unknown { declined: Some(Refusal::Expired), missing: missing() },
-        Error::Unknown { declined: Some(Refusal::Unlisted), missing: missing() },
+        Error::Unknown { declined: Some(SessionRefusal::Expired), missing: missing() },
+        Error::Unknown { declined: Some(SessionRefusal::Unlisted), missing: missing() },
         Error::NotSent { missing: missing() },
         Error::NoQuorum { missing: missing() },
-        Error::ReadFailure(ReadFailure::Declined(Refusal::Expired)),
+        Error::ReadFailure(ReadFailure::Declined(SessionRefusal::Expired)),
         Error::Unreadable,
         Error::Closed,
         Error::NotAuthorised("revoked".to_owned()),

@@ -1,8 +1,8 @@
 //! The other end of one connection.
 
 use super::{Password, Passwords, ReadLimit, Security, UserName};
-use crate::server::denial::Denial;
-use crate::state_machine::access::{Attempt, Credentials, Failure, Rules, Source, TokenError};
+use crate::server::denial::AccessError;
+use crate::state_machine::access::{Attempt, Credentials, Failure, LoginOrigin, Rules, TokenError};
 use http::{HeaderMap, header};
 use quorate_core::crypto::ClusterId;
 use quorate_core::sync::Mutex;
@@ -28,10 +28,10 @@ pub(crate) enum Peer {
 }
 
 impl Peer {
-    fn source(self) -> Source {
+    fn source(self) -> LoginOrigin {
         match self {
-            Peer::Host(address) => Source::host(address.ip()),
-            Peer::LocalUser(uid) => Source::LocalUser(uid),
+            Peer::Host(address) => LoginOrigin::host(address.ip()),
+            Peer::LocalUser(uid) => LoginOrigin::LocalUser(uid),
         }
     }
 }
@@ -107,10 +107,10 @@ impl Caller {
     }
 
     /// Checks that a request has a valid token, if it needs one.
-    pub(crate) fn check_token(&self, headers: &HeaderMap) -> Result<(), Denial> {
+    pub(crate) fn check_token(&self, headers: &HeaderMap) -> Result<(), AccessError> {
         let Some(passwords) = &self.security.passwords else { return Ok(()) };
         let token = headers.get(TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
-        let token = token.ok_or(Denial::NoToken)?.as_bytes();
+        let token = token.ok_or(AccessError::NoToken)?.as_bytes();
         let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
         let verdict =
             self.with_rules(passwords, |credentials, rules| credentials.admit(token, rules));
@@ -119,7 +119,7 @@ impl Caller {
             Err(TokenError::Expired) => self.read_limit.extend(),
             Err(TokenError::Invalid) => {}
         }
-        verdict.map_err(|_| Denial::InvalidToken)
+        verdict.map_err(|_| AccessError::InvalidToken)
     }
 
     /// Runs `judge` with the current users, which we read while holding the lock on the
@@ -136,19 +136,20 @@ impl Caller {
         judge(&mut credentials, &Rules { cluster: self.cluster, users, token_lifetime, now: now() })
     }
 
-    /// Exchanges a password for a token. `log` hears of each failure, even if the caller has hung up.
+    /// Exchanges a password for a token. `log` hears of each failure, even if the caller has hung
+    /// up.
     pub(crate) async fn log_in(
         &self,
         name: &str,
         password: String,
-        log: impl Fn(&Denial) + Clone + Send + 'static,
-    ) -> Result<String, Denial> {
+        log: impl Fn(&AccessError) + Clone + Send + 'static,
+    ) -> Result<String, AccessError> {
         let passwords =
-            self.security.passwords.as_ref().ok_or(Denial::NoUsers).inspect_err(&log)?;
+            self.security.passwords.as_ref().ok_or(AccessError::NoUsers).inspect_err(&log)?;
         // A malformed name or password reveals nothing about the users, so we can refuse it without
         // the pause that slows down guessing.
         let (Ok(name), Ok(password)) = (name.parse::<UserName>(), Password::new(password)) else {
-            return Err(Denial::UnknownUser).inspect_err(&log);
+            return Err(AccessError::UnknownUser).inspect_err(&log);
         };
 
         let verifier = passwords.users.current().verifier(&name);
@@ -157,9 +158,9 @@ impl Caller {
             let log = log.clone();
             move |failure| {
                 let denial = match (failure, known_name) {
-                    (Failure::Busy, name) => Denial::TooManyLogins(name),
-                    (Failure::Wrong, Some(name)) => Denial::WrongPassword(name),
-                    (Failure::Wrong, None) => Denial::UnknownUser,
+                    (Failure::Busy, name) => AccessError::TooManyLogins(name),
+                    (Failure::Wrong, Some(name)) => AccessError::WrongPassword(name),
+                    (Failure::Wrong, None) => AccessError::UnknownUser,
                 };
                 log(&denial);
                 denial
@@ -171,14 +172,14 @@ impl Caller {
 
         let token =
             self.with_rules(passwords, |credentials, rules| credentials.log_in(&name, &key, rules));
-        token.inspect(|_| self.read_limit.lift()).ok_or(Denial::UnknownUser).inspect_err(&log)
+        token.inspect(|_| self.read_limit.lift()).ok_or(AccessError::UnknownUser).inspect_err(&log)
     }
 
     /// Waits until a password or certificate that this connection has used is no longer valid.
-    pub(crate) async fn revocation(&self) -> Denial {
+    pub(crate) async fn revocation(&self) -> AccessError {
         tokio::select! {
-            () = self.removal_of_user() => Denial::UserChanged,
-            () = self.revocation_of_certificate() => Denial::CertificateWithdrawn,
+            () = self.removal_of_user() => AccessError::UserChanged,
+            () = self.revocation_of_certificate() => AccessError::CertificateWithdrawn,
         }
     }
 

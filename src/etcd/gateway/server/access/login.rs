@@ -1,6 +1,6 @@
 //! Runs the timers and the hashes of the [`Logins`].
 
-use crate::state_machine::access::{Attempt, Failure, LoginId, LoginOutput, Logins, Source};
+use crate::state_machine::access::{Attempt, Failure, LoginId, LoginOrigin, LoginOutput, Logins};
 use ed25519_dalek::SigningKey;
 use quorate_core::sync::Mutex;
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ impl LoginDriver {
     /// future was dropped.
     pub(super) async fn check<E: Send + 'static>(
         &self,
-        source: Source,
+        source: LoginOrigin,
         attempt: Attempt,
         deny: impl FnOnce(Failure) -> E + Send + 'static,
     ) -> Result<Box<SigningKey>, E> {

@@ -1,6 +1,6 @@
 //! What the other end of one connection has proved.
 
-use super::{Source, UserName, Users, Verifier, token};
+use super::{LoginOrigin, UserName, Users, Verifier, token};
 use crate::state_machine::transitions::Transition;
 use ed25519_dalek::SigningKey;
 use quorate_core::crypto::ClusterId;
@@ -82,13 +82,14 @@ impl Credentials {
         self.admit(token.as_bytes(), rules).is_ok().then_some(token)
     }
 
-    /// Whether the connection must be closed, because it has used a password that is no longer valid.
+    /// Whether the connection must be closed, because it has used a password that is no longer
+    /// valid.
     pub(crate) fn are_withdrawn(&self, users: &Users) -> bool {
         self.users.iter().any(|(name, verifier)| users.verifier(name) != Some(*verifier))
     }
 
     /// Where the logins of this connection wait.
-    pub(crate) fn source(&self, peer: Source) -> Source {
-        self.users.keys().next().cloned().map_or(peer, Source::User)
+    pub(crate) fn source(&self, peer: LoginOrigin) -> LoginOrigin {
+        self.users.keys().next().cloned().map_or(peer, LoginOrigin::User)
     }
 }

@@ -34,7 +34,7 @@ const MAX_OLD_PASSWORDS: usize = 8;
 
 /// Where a login comes from.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Source {
+pub(crate) enum LoginOrigin {
     Host(IpAddr),
     /// On a Unix socket, by its ID.
     LocalUser(u32),
@@ -43,11 +43,11 @@ pub(crate) enum Source {
     User(UserName),
 }
 
-impl Source {
+impl LoginOrigin {
     /// Treats all loopback addresses as one source, and likewise each IPv6 /48, because a guesser
     /// could otherwise change its address for every attempt.
-    pub(crate) fn host(address: IpAddr) -> Source {
-        Source::Host(match address.to_canonical() {
+    pub(crate) fn host(address: IpAddr) -> LoginOrigin {
+        LoginOrigin::Host(match address.to_canonical() {
             address if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 80 << 80).into(),
             address => address,
@@ -119,13 +119,13 @@ enum Stage {
 }
 
 struct Login {
-    source: Source,
+    source: LoginOrigin,
     attempt: Attempt,
     stage: Stage,
 }
 
 impl Login {
-    fn queue_of_name(&self) -> (Source, UserName) {
+    fn queue_of_name(&self) -> (LoginOrigin, UserName) {
         (self.source.clone(), self.attempt.name.clone())
     }
 }
@@ -135,20 +135,20 @@ impl Login {
 pub(crate) struct Logins {
     open: BTreeMap<LoginId, Login>,
     last_id: u64,
-    names: Turns<(Source, UserName), LoginId>,
-    sources: Turns<Source, LoginId>,
+    names: Turns<(LoginOrigin, UserName), LoginId>,
+    sources: Turns<LoginOrigin, LoginId>,
     hasher: Turns<(), LoginId>,
     /// The logins that have become the first in their last queue.
     first: VecDeque<LoginId>,
     /// The last wrong passwords in each queue of a name, until it is empty.
-    wrong: BTreeMap<(Source, UserName), Vec<Fingerprint>>,
+    wrong: BTreeMap<(LoginOrigin, UserName), Vec<Fingerprint>>,
     /// The last right password of each user.
     known: BTreeMap<UserName, (Fingerprint, SigningKey)>,
     outputs: VecDeque<LoginOutput>,
 }
 
 impl Logins {
-    pub(crate) fn begin(&mut self, source: Source, attempt: Attempt) -> LoginId {
+    pub(crate) fn begin(&mut self, source: LoginOrigin, attempt: Attempt) -> LoginId {
         self.last_id += 1;
         let id = LoginId(self.last_id);
         let login = Login { source, attempt, stage: Stage::Name };

@@ -20,7 +20,7 @@ pub(crate) use allowance::Allowance;
 pub(crate) use credentials::{Credentials, Rules, TokenError, is_open_method};
 #[cfg(test)]
 pub(crate) use logins::LoginTimer;
-pub(crate) use logins::{Attempt, Failure, LoginId, LoginOutput, Logins, Source};
+pub(crate) use logins::{Attempt, Failure, LoginId, LoginOrigin, LoginOutput, Logins};
 pub(crate) use reload::{Changes, POLL_INTERVAL, Stamp};
 pub use users::{Password, UserName, Users, UsersError};
 pub(crate) use users::{Salt, Verifier};

@@ -1,5 +1,6 @@
 //! A request for a lock, from the creation of its key until its caller knows that it leads. If the
-//! caller gives up before that, the key leaves the queue, so that others need not wait for its lease.
+//! caller gives up before that, the key leaves the queue, so that others need not wait for its
+//! lease.
 
 use super::{Trigger, was_created, without_code};
 use crate::errors;
@@ -11,7 +12,7 @@ use crate::state_machine::{Answer, CallId, PAUSE, Question, Reply};
 use bytes::Bytes;
 use quorate_client::internal::QueueEntry;
 use quorate_kv::{Action, Block, Compare, KvOperation, KvOutcome, LeaseId};
-use quorate_session::lease::Place;
+use quorate_session::lease::QueuePosition;
 use quorate_state::KeyRange;
 use tonic::Status;
 
@@ -22,8 +23,8 @@ const MAX_ATTEMPTS: u32 = 100;
 /// The requests that take turns to read a queue.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Readers {
-    /// Those that read it for the first time. Each read scans the whole queue, and the replicas would
-    /// not keep up with thousands together.
+    /// Those that read it for the first time. Each read scans the whole queue, and the replicas
+    /// would not keep up with thousands together.
     Arriving,
     /// Those that read it again. One of them may hold the lock now, so it must not wait for all
     /// arrivals.
@@ -179,16 +180,18 @@ impl Waiter {
         context.ask(Actor::Call(self.call), question);
     }
 
-    fn on_place(&mut self, place: Place, shared: &mut Shared) {
+    fn on_place(&mut self, place: QueuePosition, shared: &mut Shared) {
         shared.queues.stop_reading(self.call, &mut shared.context);
         match place {
-            Place::First { created, revision } => self.tell(created, revision, &mut shared.context),
-            Place::Behind { key, revision, .. } => {
+            QueuePosition::First { created, revision } => {
+                self.tell(created, revision, &mut shared.context)
+            }
+            QueuePosition::Behind { key, revision, .. } => {
                 self.stage =
                     Stage::Behind(Trigger { keys: KeyRange::single(key), after: revision });
                 self.await_change(shared);
             }
-            Place::Nowhere => {
+            QueuePosition::Nowhere => {
                 Transition::WaiterHasLostItsKey.note();
                 self.fail(Status::unknown("mutex: session is expired"), shared);
             }
@@ -246,10 +249,10 @@ impl Waiter {
 
     fn while_leaving(&mut self, attempts: u32, event: Event, context: &mut Context) -> Next {
         match event {
-            Event::Reply(Reply::Placed(Place::Behind { key, created, .. })) => {
+            Event::Reply(Reply::Placed(QueuePosition::Behind { key, created, .. })) => {
                 self.delete_key(Some(was_created(&key, created)), context)
             }
-            Event::Reply(Reply::Placed(Place::First { .. } | Place::Nowhere)) => {
+            Event::Reply(Reply::Placed(QueuePosition::First { .. } | QueuePosition::Nowhere)) => {
                 Transition::WaiterLeavesAnEarlierKeyAlone.note();
                 return Next::End;
             }

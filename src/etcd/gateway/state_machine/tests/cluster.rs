@@ -13,7 +13,7 @@ use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::model::Store;
 use quorate_kv::{Action, Event, Item, KvOperation, KvOutcome, KvRefusal, KvResult, Range};
-use quorate_session::lease::{Place, enter_queue, key_in_queue, queue};
+use quorate_session::lease::{QueuePosition, enter_queue, key_in_queue, queue};
 use quorate_session::mirror::RevisionCheck;
 use quorate_state::{Denial, KeyRange};
 use std::collections::BTreeSet;
@@ -190,7 +190,7 @@ impl Cluster {
                 Reply::Entered(QueueEntry { key, revision: self.now().latest, is_new })
             }
             Question::Place { name, entry } => {
-                Reply::Placed(Place::of(&entry.key, &self.items(queue(name)), latest))
+                Reply::Placed(QueuePosition::of(&entry.key, &self.items(queue(name)), latest))
             }
             Question::Reached => Reply::Reached(latest),
             Question::Probe => Reply::Probed {

@@ -1,7 +1,8 @@
-//! A watch whose next changes are not in its feed reads them with a watch of its own in the cluster.
+//! A watch whose next changes are not in its feed reads them with a watch of its own in the
+//! cluster.
 
 use super::Stream;
-use super::watcher::Source;
+use super::watcher::EventSource;
 use crate::errors;
 use crate::state_machine::context::{Actor, Context, Event};
 use crate::state_machine::feeds::Missing;
@@ -48,7 +49,7 @@ impl HistoryReaders {
 
 impl Stream {
     pub(super) fn await_history(&mut self, id: i64) {
-        self.watcher(id).source = Source::Behind;
+        self.watcher(id).source = EventSource::Behind;
         self.behind.push_back(id);
     }
 
@@ -59,7 +60,7 @@ impl Stream {
             if self
                 .watchers
                 .get(&id)
-                .is_some_and(|watcher| matches!(watcher.source, Source::Behind))
+                .is_some_and(|watcher| matches!(watcher.source, EventSource::Behind))
             {
                 self.reading.insert(id);
                 self.read_history(id, shared);
@@ -70,7 +71,7 @@ impl Stream {
     fn read_history(&mut self, id: i64, shared: &mut Shared) {
         let after = shared.feeds.of((self.call, id)).next_for((self.call, id)) - 1;
         let watcher = self.watcher(id);
-        watcher.source = Source::History;
+        watcher.source = EventSource::History;
         let previous = Vec::from_iter(watcher.wants_previous.then(KeyRange::all));
         let topic = Topic { keys: watcher.keys.clone(), after, previous, follows_revisions: false };
         shared.history_readers.open(Actor::History(self.call, id), topic, &mut shared.context);
@@ -93,7 +94,9 @@ impl Stream {
             history_readers.close(actor, context);
         }
         self.watcher(id).source = match event {
-            Event::Reply(Reply::Changes(changes, through)) => Source::Fetched(changes, through),
+            Event::Reply(Reply::Changes(changes, through)) => {
+                EventSource::Fetched(changes, through)
+            }
             // The client is told the lowest revision that can be read.
             Event::Failed(Error::Refused(KvRefusal::Compacted)) => {
                 context.ask(actor, Question::Order(KvOperation::Size));
@@ -101,10 +104,10 @@ impl Stream {
             }
             Event::Reply(Reply::Executed(_, KvOutcome::Size { first, .. })) => {
                 Transition::WatchIsCompacted.note();
-                Source::Ended { compact_revision: first, reason: errors::compacted() }
+                EventSource::Ended { compact_revision: first, reason: errors::compacted() }
             }
             Event::Failed(error) if was_watching => {
-                Source::Ended { compact_revision: 0, reason: errors::of(&error) }
+                EventSource::Ended { compact_revision: 0, reason: errors::of(&error) }
             }
             Event::Failed(error) => return Next::fail(&error),
             _ => return Next::refuse(errors::unexpected()),
@@ -122,7 +125,7 @@ impl Stream {
             self.woken.insert(id);
         } else if shared.history_readers.open.contains(&actor) {
             Transition::HistoryContinues.note();
-            self.watcher(id).source = Source::History;
+            self.watcher(id).source = EventSource::History;
             shared.context.continue_watch(actor, through);
         } else {
             Transition::HistoryIsOpenedAgain.note();

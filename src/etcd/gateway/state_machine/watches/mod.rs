@@ -1,9 +1,9 @@
-//! A stream of watches. Each watch gets its changes from a [feed](super::feeds), or from the history
-//! while it is behind that.
+//! A stream of watches. Each watch gets its changes from a [feed](super::feeds), or from the
+//! history while it is behind that.
 //!
 //! A stream does one thing at a time: it handles a request, or sends one watch its next changes. It
-//! goes on only when its client has taken the answer. So a slow client keeps its changes in the feed
-//! or in the store, and not here.
+//! goes on only when its client has taken the answer. So a slow client keeps its changes in the
+//! feed or in the store, and not here.
 
 mod history_readers;
 mod progress;
@@ -26,7 +26,7 @@ use requests::Requests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::{replace, take};
 use tonic::{Code, Status};
-use watcher::{Source, Watcher};
+use watcher::{EventSource, Watcher};
 
 /// The ID in answers that belong to no watch.
 const NO_WATCH: i64 = -1;
@@ -148,16 +148,16 @@ impl Stream {
 
     fn serve(&mut self, id: i64, shared: &mut Shared) {
         let Some(watcher) = self.watchers.get_mut(&id) else { return };
-        match replace(&mut watcher.source, Source::Feed) {
-            Source::Feed => self.serve_from_feed(id, shared),
-            Source::Fetched(changes, through) => {
+        match replace(&mut watcher.source, EventSource::Feed) {
+            EventSource::Feed => self.serve_from_feed(id, shared),
+            EventSource::Fetched(changes, through) => {
                 self.send_changes(id, changes, through, shared);
                 self.after_history(id, through, shared);
             }
-            Source::Ended { compact_revision, reason } => {
+            EventSource::Ended { compact_revision, reason } => {
                 self.cancel(id, compact_revision, reason.message(), shared)
             }
-            source @ (Source::Behind | Source::History) => watcher.source = source,
+            source @ (EventSource::Behind | EventSource::History) => watcher.source = source,
         }
     }
 

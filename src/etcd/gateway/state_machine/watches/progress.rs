@@ -1,7 +1,7 @@
-//! Reports of progress. Clients take one as a place to continue, so it must follow all changes up to
-//! its revision, and must not go back behind any that were sent.
+//! Reports of progress. Clients take one as a place to continue, so it must follow all changes up
+//! to its revision, and must not go back behind any that were sent.
 
-use super::watcher::Source;
+use super::watcher::EventSource;
 use super::{NO_WATCH, Stream};
 use crate::api::etcdserverpb::WatchResponse;
 use crate::state_machine::context::{Actor, Context};
@@ -93,7 +93,7 @@ impl Stream {
     fn synced(&self, id: i64, shared: &mut Shared) -> Option<u64> {
         let feed = shared.feeds.of((self.call, id));
         let through = feed.next_for((self.call, id)) - 1;
-        (matches!(self.watchers[&id].source, Source::Feed) && through <= feed.through())
+        (matches!(self.watchers[&id].source, EventSource::Feed) && through <= feed.through())
             .then_some(through)
     }
 }

@@ -12,7 +12,7 @@ use quorate_kv::KvOperation;
 use quorate_state::KeyRange;
 use tonic::Status;
 
-pub(super) enum Source {
+pub(super) enum EventSource {
     Feed,
     /// The history, once the stream has room for that.
     Behind,
@@ -29,10 +29,10 @@ pub(super) enum Source {
 
 pub(super) struct Watcher {
     pub(super) keys: KeyRange,
-    /// The revision after which it began, or that it was last reported to have reached. No report may
-    /// go back behind this, or its client would continue from there after a reconnection.
+    /// The revision after which it began, or that it was last reported to have reached. No report
+    /// may go back behind this, or its client would continue from there after a reconnection.
     pub(super) reported: u64,
-    pub(super) source: Source,
+    pub(super) source: EventSource,
     pub(super) wants_previous: bool,
     /// As in etcd, changes up to the revision that was compacted when the watch was created have no
     /// previous values.
@@ -69,7 +69,7 @@ impl Watcher {
         Ok(Watcher {
             keys,
             reported: request.start_revision.cast_unsigned().checked_sub(1).unwrap_or(latest),
-            source: Source::Feed,
+            source: EventSource::Feed,
             wants_previous: request.prev_kv,
             compacted,
             has_puts: request.filters().all(|filter| filter != FilterType::Noput),

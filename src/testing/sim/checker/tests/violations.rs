@@ -297,14 +297,14 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     ("a result of another session accepted by a client", Invariant::Clients, |checker| {
         execute_put(checker);
         let mut again = put(2).body;
-        again.session.born = Seq(2);
+        again.session.valid_from = Seq(2);
         sign_put(checker, &again);
         accept_put_result(checker);
     }),
     ("an operation signed for a second session", Invariant::Clients, |checker| {
         execute_put(checker);
         let mut again = put(1).body;
-        again.session.born = Seq(2);
+        again.session.valid_from = Seq(2);
         checker.check_signed_once(&again);
     }),
     ("an operation signed for a second number", Invariant::Clients, |checker| {
@@ -318,7 +318,7 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     }),
     ("a false report of an expiry", Invariant::Clients, |checker| {
         execute_put(checker);
-        let expired = ToClient::Refused(Epoch::FIRST, RequestNumber(1), Refusal::Expired);
+        let expired = ToClient::Refused(Epoch::FIRST, RequestNumber(1), SessionRefusal::Expired);
         checker.check_answer(r(0), 1, PROCESS, &expired);
     }),
     ("a result older than its request", Invariant::Clients, |checker| {

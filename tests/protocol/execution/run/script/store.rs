@@ -230,16 +230,19 @@ fn sessions(run: &mut Recorder, random: &mut Random) {
     run.start("sessions", small);
     run.send(ACME, [KvOperation::put(b"k", &[0; 2_000]), KvOperation::get(b"k")]);
     run.query(ACME, &KvOperation::get(&[1; 3_000]));
-    let mut born = [Seq(0); 5];
+    let mut valid_from = [Seq(0); 5];
     for round in 0..200 {
         let process = random.below(5) as usize;
         if random.in_thousand(250) {
-            born[process] = run.player.executor().executed().plus(random.below(3));
+            valid_from[process] = run.player.executor().executed().plus(random.below(3));
         }
         let acknowledged = round / 20 + random.below(2);
         let operations = vec![KvOperation::Revision; random.between(1, 6) as usize];
         let request = Request {
-            session: SessionId { process: ProcessId(process as _), born: born[process] },
+            session: SessionId {
+                process: ProcessId(process as _),
+                valid_from: valid_from[process],
+            },
             first: RequestNumber(acknowledged + random.between(1, 4)),
             acknowledged: RequestNumber(acknowledged),
             ..run.bundle(WITH_QUOTA, operations)

@@ -2,7 +2,7 @@
 
 use super::{Choices, File, Line, PASSWORDS, any_name, hash};
 use crate::state_machine::access::{
-    Attempt, Failure, LoginId, LoginOutput, LoginTimer, Logins, Password, Source, UserName,
+    Attempt, Failure, LoginId, LoginOrigin, LoginOutput, LoginTimer, Logins, Password, UserName,
 };
 use ed25519_dalek::SigningKey;
 use quorate_core::random::Random;
@@ -99,7 +99,7 @@ impl Model {
             password: Arc::new(Password::new(password.into()).expect("it is valid")),
             verifier: self.file.users.verifier(&name),
         };
-        let id = self.logins.begin(Source::host(address), attempt);
+        let id = self.logins.begin(LoginOrigin::host(address), attempt);
         narrate!("at {:?}, {id:?} from {address} tries {name} with {password}", self.now);
 
         let login = Login { source, name, password, line, began: self.now, is_hashed: false };

@@ -1,7 +1,7 @@
 //! Tokens travel between connections and gateways, while users change and clocks jump.
 
 use super::{Choices, File, Line};
-use crate::state_machine::access::{Credentials, Rules, Source, TokenError};
+use crate::state_machine::access::{Credentials, LoginOrigin, Rules, TokenError};
 use quorate_core::crypto::ClusterId;
 use quorate_core::random::Random;
 use quorate_core::types::Digest;
@@ -60,9 +60,9 @@ impl super::Model for Model {
             let must_close = shown.iter().any(|line| !self.file.has(line));
             let is_closed = credentials.are_withdrawn(&self.file.users);
             require!(is_closed == must_close, "are_withdrawn must be {must_close}");
-            let has_right_source = match credentials.source(Source::LocalUser(7)) {
-                Source::Host(_) | Source::LocalUser(_) => shown.is_empty(),
-                Source::User(name) => shown.iter().any(|line| line.name == name),
+            let has_right_source = match credentials.source(LoginOrigin::LocalUser(7)) {
+                LoginOrigin::Host(_) | LoginOrigin::LocalUser(_) => shown.is_empty(),
+                LoginOrigin::User(name) => shown.iter().any(|line| line.name == name),
             };
             require!(has_right_source, "a connection's logins wait in the wrong queue");
         }

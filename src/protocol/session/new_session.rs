@@ -1,6 +1,6 @@
-//! Chooses `born` for a process's next session (CL-16).
+//! Chooses `valid_from` for a process's next session (CL-16).
 //!
-//! A `born` that is too low has expired, and one that is too high is in the future. A faulty
+//! A `valid_from` that is too low has expired, and one that is too high is in the future. A faulty
 //! replica may report any numbers, and a lagging one reports low ones. The responses of all correct
 //! replicas are enough once they have executed about the same.
 
@@ -9,16 +9,16 @@ use super::output::Output;
 use super::settings::ClientSettings;
 use super::tally::Tally;
 use quorate_core::types::{Committee, Instant, Nonce, ReplicaId, Seq, Span};
-use quorate_message::{ClientMessage, Reject};
+use quorate_message::{ClientMessage, DropReason};
 
-/// The query for `born`.
-pub(super) struct BirthQuery {
+/// The query for `valid_from`.
+pub(super) struct NewSessionQuery {
     settings: ClientSettings,
     nonce: Nonce,
     round: Option<Round>,
 }
 
-/// The responses to the current nonce. Older ones could give a `born` that has expired since.
+/// The responses to the current nonce. Older ones could give a `valid_from` that has expired since.
 struct Round {
     began: Instant,
     executed: Tally<Seq>,
@@ -27,9 +27,9 @@ struct Round {
     pause: Span,
 }
 
-impl BirthQuery {
-    pub(super) fn new(nonce: Nonce, settings: ClientSettings) -> BirthQuery {
-        BirthQuery { settings, nonce, round: None }
+impl NewSessionQuery {
+    pub(super) fn new(nonce: Nonce, settings: ClientSettings) -> NewSessionQuery {
+        NewSessionQuery { settings, nonce, round: None }
     }
 
     /// When the query is repeated.
@@ -64,30 +64,30 @@ impl BirthQuery {
         self.round = None;
     }
 
-    /// Counts a response. Returns `born` if the responses so far determine it.
+    /// Counts a response. Returns `valid_from` if the responses so far determine it.
     pub(super) fn add(
         &mut self,
         from: ReplicaId,
         nonce: Nonce,
         (executed, bound): (Seq, Seq),
         committee: Committee,
-    ) -> Result<Option<Seq>, Reject> {
+    ) -> Result<Option<Seq>, DropReason> {
         if nonce != self.nonce {
-            return Err(Reject::WrongNonce);
+            return Err(DropReason::WrongNonce);
         }
-        let round = self.round.as_mut().ok_or(Reject::WrongNonce)?;
+        let round = self.round.as_mut().ok_or(DropReason::WrongNonce)?;
         round.executed.record(from, executed);
         round.bounds.record(from, bound);
-        // A correct replica has executed this number, so `born` is not in the future.
+        // A correct replica has executed this number, so `valid_from` is not in the future.
         let Some(executed) = round.executed.reached_by(committee.weak_quorum()) else {
             return Ok(None);
         };
-        let born = executed.next();
+        let valid_from = executed.next();
 
         // A faulty replica and a lagging one could still agree on a number that is about to expire.
         // A quorum includes a correct replica that is up to date, and its bound rules that out.
-        let is_recent = round.bounds.count_where(|bound| *bound < born) >= committee.quorum();
-        Ok(is_recent.then_some(born))
+        let is_recent = round.bounds.count_where(|bound| *bound < valid_from) >= committee.quorum();
+        Ok(is_recent.then_some(valid_from))
     }
 }
 
@@ -97,9 +97,9 @@ mod invariants {
     use quorate_core::fields;
     use quorate_core::invariants::{Inspection, Invariants};
 
-    impl Invariants for BirthQuery {
+    impl Invariants for NewSessionQuery {
         fn check_invariants(&self, inspection: &mut Inspection) {
-            fields!(inspection, self => BirthQuery {
+            fields!(inspection, self => NewSessionQuery {
                 nested: round;
                 fixed: settings, nonce;
             });

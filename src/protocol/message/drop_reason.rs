@@ -6,7 +6,7 @@ use quorate_pbft::MessageError;
 /// Why a message was rejected. A rejected message is counted in the metric, and has no other
 /// effect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Reject {
+pub enum DropReason {
     // The verifier detects the following faults, for which it needs only the message.
     /// The bytes are not the canonical encoding of a message.
     Malformed,
@@ -93,28 +93,28 @@ pub enum Reject {
     OldCertificate,
 }
 
-impl From<MessageError> for Reject {
-    fn from(error: MessageError) -> Reject {
+impl From<MessageError> for DropReason {
+    fn from(error: MessageError) -> DropReason {
         match error {
-            MessageError::UnknownAuthor => Reject::UnknownAuthor,
-            MessageError::BadSignature => Reject::BadSignature,
-            MessageError::WrongRole => Reject::WrongRole,
-            MessageError::OutOfRange => Reject::OutOfRange,
-            MessageError::TooLarge => Reject::TooLarge,
-            MessageError::BadCertificate => Reject::BadCertificate,
-            MessageError::BadViewChange => Reject::BadViewChange,
-            MessageError::BadNewView => Reject::BadNewView,
-            MessageError::NoConflict => Reject::NoConflict,
-            MessageError::ContradictsProvenEnd => Reject::ContradictsClusterFile,
-            MessageError::FromSelf => Reject::FromSelf,
-            MessageError::OldView => Reject::OldView,
-            MessageError::FutureView => Reject::FutureView,
-            MessageError::ChangingViews => Reject::ChangingViews,
-            MessageError::BelowWindow => Reject::BelowWindow,
-            MessageError::AboveWindow => Reject::AboveWindow,
-            MessageError::Duplicate => Reject::Duplicate,
-            MessageError::Conflict => Reject::Conflict,
-            MessageError::NotChosen => Reject::NotChosen,
+            MessageError::UnknownAuthor => DropReason::UnknownAuthor,
+            MessageError::BadSignature => DropReason::BadSignature,
+            MessageError::WrongRole => DropReason::WrongRole,
+            MessageError::OutOfRange => DropReason::OutOfRange,
+            MessageError::TooLarge => DropReason::TooLarge,
+            MessageError::BadCertificate => DropReason::BadCertificate,
+            MessageError::BadViewChange => DropReason::BadViewChange,
+            MessageError::BadNewView => DropReason::BadNewView,
+            MessageError::NoConflict => DropReason::NoConflict,
+            MessageError::ContradictsProvenEnd => DropReason::ContradictsClusterFile,
+            MessageError::FromSelf => DropReason::FromSelf,
+            MessageError::OldView => DropReason::OldView,
+            MessageError::FutureView => DropReason::FutureView,
+            MessageError::ChangingViews => DropReason::ChangingViews,
+            MessageError::BelowWindow => DropReason::BelowWindow,
+            MessageError::AboveWindow => DropReason::AboveWindow,
+            MessageError::Duplicate => DropReason::Duplicate,
+            MessageError::Conflict => DropReason::Conflict,
+            MessageError::NotChosen => DropReason::NotChosen,
         }
     }
 }
