@@ -35,6 +35,11 @@ pub fn check() -> Result {
             let fix = "pass what it needs as an argument, or move the shared code down";
             return Err(format!("{} must not use crate::{name}: {fix}", path.display()).into());
         }
+        if code.contains("send_reserved") {
+            return Err(
+                format!("{} must not send a vote before the log's sync", path.display()).into()
+            );
+        }
         for name in *types {
             if fields_of(name, &code)?.contains("pub(crate) ") {
                 return Err(format!("{name} must keep its fields private: add a method").into());

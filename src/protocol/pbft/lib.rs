@@ -96,9 +96,9 @@
 //!    signatures, certificates, that only a view's primary proposes, and that a new-view follows
 //!    from its view-changes.
 //! 2. After each call, take all outputs with [`poll`], and append each [`Record`] to the log, in
-//!    order. Nothing may leave the replica, or reach its disk outside the log, before all earlier
-//!    records are synced; the one exception is [`Output::SendNow`]. That includes decisions and
-//!    their results, because a replica counts its own vote as soon as it has signed it.
+//!    order. Nothing that follows from a vote may leave the replica, or reach its disk outside the
+//!    log, before all earlier records are synced, except for [`Output::SendNow`]. That includes
+//!    decisions and their results, because a replica counts its own vote as soon as it has signed it.
 //! 3. Have one `Agreement` for each key and epoch, and sign no vote with that key elsewhere. After a
 //!    crash, sync the log, and give [`restart`] all its records, except those that [`log_head`] has
 //!    replaced. A replica that has lost its log, or [`is_halted`], must never vote with that key
@@ -176,7 +176,6 @@
 //! [`on_batch`]: Agreement::on_batch
 //! [`on_new_view`]: Agreement::on_new_view
 //! [`on_pre_prepare`]: Agreement::on_pre_prepare
-//! [`on_reserved`]: Agreement::on_reserved
 //! [`propose`]: Agreement::propose
 //! [`restart`]: Agreement::restart
 //! [`retain_needed_batches`]: Agreement::retain_needed_batches

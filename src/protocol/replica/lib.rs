@@ -46,8 +46,10 @@
 //!   [`quorate_pbft`] and [`quorate_message`], and [`quorate_execution`] counts approvals and admits
 //!   members. `docs/contributing/architecture.md` has the complete list, including the code outside
 //!   the protocol.
-//! - **The rest can only cost progress**, as long as the mempool returns items unchanged. What
-//!   `sync/` fetches is checked against a digest in `order/` before it is used.
+//! - **The rest can only cost progress,** with two exceptions. The primary proposes what the mempool
+//!   returns without checking it again. And `watchdog/timeout.rs` bounds how old a batch's timestamp
+//!   may be (NC-6). What `sync/` fetches is checked against a digest in `order/` before it is used,
+//!   and the votes that it repeats wait for the log like any other message.
 //! - **To host a replica**, start with [`Input`] and [`Effects`].
 //! - **To find a deadline**, see `timers.rs`, which lists them all.
 
@@ -165,8 +167,7 @@ struct Due {
 }
 
 impl Replica {
-    /// Handles one input. If the input is rejected, the only effect is an event that reports the
-    /// rejection.
+    /// Handles one input. If it is a message that does not count, a [`Notice`] gives the reason.
     pub fn handle(&mut self, now: Now, input: Input) -> Effects {
         // Timers assume that the time never goes back.
         self.core.now = now.instant.max(self.core.now);
@@ -292,7 +293,8 @@ mod invariants {
                 single: out;
                 fixed: empty_batch_limit, work_since_tick, has_fetched_programs, due;
             });
-            let could_vote_twice = core.awaits_next_epoch() && self.vote_signer().is_some();
+            let could_vote_twice =
+                core.awaits_next_epoch() && self.epochs.keys().signer().is_some();
             inspection.holds("a replica that lost its disk has no voting key", !could_vote_twice);
         }
     }

@@ -95,7 +95,7 @@ impl Replica {
         self.enqueue_item(BatchItem::TimerReport(report.into_inner()), Some(from))
     }
 
-    /// Adds a request or announcement to the pool, and proposes it if this replica is the primary.
+    /// Adds a request or announcement to the pool, so that a primary can propose it.
     fn enqueue_item(&mut self, item: BatchItem, peer: Option<ReplicaId>) -> Result<(), DropReason> {
         // At the primary, each backup has a separate quota for the items that it forwards.
         // Otherwise a client could fill its own queue here to keep out a request that a backup is

@@ -46,7 +46,7 @@ const TIMERS: [Timer; 13] = [
     },
     Timer { deadline: |replica| replica.mempool.offer_deadline(), run: Replica::tick_offers },
     Timer { deadline: Replica::shared_check_deadline, run: Replica::tick_shared_checks },
-    // A new primary stops waiting for batches and view-changes after some time (VC-10). This timer
+    // A new primary stops waiting for missing batches after some time (VC-10). This timer
     // needs no deadline of its own, because the timer for status messages causes frequent ticks
     // during a view change.
     Timer { deadline: |_| None, run: |replica| replica.due.new_view = true },

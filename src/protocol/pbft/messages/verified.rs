@@ -147,11 +147,6 @@ impl Verified<Signed<NewView>> {
         self.0.body.pre_prepares.iter().cloned().map(Verified)
     }
 
-    /// The view-changes that justify the new view.
-    pub fn view_changes(&self) -> impl Iterator<Item = Verified<Signed<ViewChange>>> {
-        self.0.body.view_changes.iter().cloned().map(Verified)
-    }
-
     /// The highest checkpoint certificate in the view-changes.
     pub fn stable(&self) -> Option<Verified<CheckpointCertificate>> {
         let certificates =

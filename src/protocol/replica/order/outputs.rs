@@ -66,7 +66,7 @@ impl Replica {
     fn send_after_sync(&mut self, message: Message) {
         let message = match message {
             Message::PrePrepare(proposal) => {
-                let (batch, recipients) = self.address(&proposal.body);
+                let (batch, recipients) = self.prepare_delivery(&proposal.body);
                 for to in recipients {
                     self.out
                         .send(to, PeerMessage::Propose(Signed::clone(&proposal), batch.clone()));
@@ -109,7 +109,7 @@ impl Replica {
     fn send_now(&mut self, vote: ReservableVote) {
         match &vote {
             ReservableVote::PrePrepare(proposal) => {
-                let (batch, recipients) = self.address(&proposal.body);
+                let (batch, recipients) = self.prepare_delivery(&proposal.body);
                 for to in recipients {
                     self.out.send_reserved(to, vote.clone(), batch.clone());
                 }
@@ -123,7 +123,7 @@ impl Replica {
 
     /// Returns the batch of a proposal by this replica, and the peers to send it to. A peer that
     /// has not received the earlier proposals yet may be left out (NC-3).
-    fn address(&mut self, proposal: &PrePrepare) -> (Option<Batch>, Vec<To>) {
+    fn prepare_delivery(&mut self, proposal: &PrePrepare) -> (Option<Batch>, Vec<To>) {
         let batch = self.core.batches.voted_for(proposal.digest);
         let bytes = batch.as_ref().map_or(0, Batch::size) as u64;
         (batch, self.sync.proposal_recipients(proposal.seq, bytes, &self.core))

@@ -9,7 +9,9 @@
 //!    more requests are expected. An epoch that is ending also needs empty batches (CP-4).
 //! 3. If not, when should it ask again ([`Proposer::deadline`])?
 //!
-//! The last two depend only on a [`Situation`], so a new rule needs nothing outside this directory.
+//! The last two depend only on a [`Situation`], so a new rule belongs in `batching_delay`, with a
+//! field in the situation for each new fact that it needs, and a case in `tests`.
+//!
 //! Which requests go into the batch is a matter of fairness, and is decided by the mempool.
 
 mod batching_delay;
