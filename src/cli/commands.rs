@@ -1,6 +1,5 @@
 //! All commands, and the entry points that parse and run them.
 
-use crate::cluster::status;
 use crate::globals::Globals;
 use crate::{Failure, audit, cluster, help, kv, serve, tools};
 use clap::error::ErrorKind;
@@ -86,26 +85,26 @@ enum ClusterCommand {
 }
 
 impl ClusterCommand {
-    /// Runs the command. `first_request` is the command with its arguments that `init` suggests.
+    /// Runs the command. `encoding` tells whether the service is the store.
     fn run(
         self,
         globals: &Globals,
         service: Arc<dyn RawService>,
-        first_request: (&str, &str),
+        encoding: Encoding,
     ) -> Result<(), Failure> {
         match self {
-            ClusterCommand::Init(command) => command.run(globals, first_request),
+            ClusterCommand::Init(command) => command.run(globals, encoding),
             ClusterCommand::Party(command) => command.run(globals, &*service),
             ClusterCommand::Config(Config::Parameters(command)) => command.run(globals),
             ClusterCommand::Config(Config::Check(command)) => command.run(globals),
             ClusterCommand::Node(command) => command.run(globals, service),
-            ClusterCommand::Status(command) => command.run(globals, status::Service::Other),
+            ClusterCommand::Status(command) => command.run(globals, encoding),
             ClusterCommand::Member(command) => command.run(globals),
-            ClusterCommand::Client(command) => command.run(globals, Encoding::Bytes),
+            ClusterCommand::Client(command) => command.run(globals, encoding),
             ClusterCommand::Proposal(command) => command.run(globals),
             ClusterCommand::Evidence(command) => command.run(globals),
             ClusterCommand::Snapshot(command) => command.run(globals, service),
-            ClusterCommand::Ledger(command) => command.run(globals, service, Encoding::Bytes),
+            ClusterCommand::Ledger(command) => command.run(globals, service, encoding),
         }
     }
 }
@@ -222,7 +221,7 @@ pub fn run_service(service: Arc<dyn RawService>) -> ExitCode {
     let version = &*format!("{own_version} (Quorate {})", env!("CARGO_PKG_VERSION")).leak();
     let (command, globals) = parse(service_definition(name, version));
     let result = match command {
-        ServiceCommand::Cluster(command) => command.run(&globals, service, ("status", "")),
+        ServiceCommand::Cluster(command) => command.run(&globals, service, Encoding::Bytes),
         ServiceCommand::Completions(command) => command.run(service_definition(name, version)),
     };
     Failure::exit_code(result, globals.output())
@@ -232,17 +231,8 @@ pub fn run_service(service: Arc<dyn RawService>) -> ExitCode {
 pub fn run_store() -> ExitCode {
     let (command, globals) = parse(store_definition());
     let result = match command {
-        StoreCommand::Cluster(ClusterCommand::Status(command)) => {
-            command.run(&globals, status::Service::Store)
-        }
-        StoreCommand::Cluster(ClusterCommand::Ledger(command)) => {
-            command.run(&globals, Arc::new(KeyValue), Encoding::Store)
-        }
-        StoreCommand::Cluster(ClusterCommand::Client(command)) => {
-            command.run(&globals, Encoding::Store)
-        }
         StoreCommand::Cluster(command) => {
-            command.run(&globals, Arc::new(KeyValue), ("put", " greeting hello"))
+            command.run(&globals, Arc::new(KeyValue), Encoding::Store)
         }
         StoreCommand::Put(command) => command.run(&globals),
         StoreCommand::Get(command) => command.run(&globals),

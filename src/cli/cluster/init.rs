@@ -10,6 +10,7 @@ use quorate_core::name::Name;
 use quorate_core::types::{Committee, Digest};
 use quorate_message::parameters::Assignment;
 use quorate_message::{Parameters, version};
+use quorate_receipt::Encoding;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::slice;
@@ -95,8 +96,7 @@ pub struct CreatedTrial {
 }
 
 impl Init {
-    /// `first_request` is the client command with its arguments that the output suggests.
-    pub fn run(self, globals: &Globals, first_request: (&str, &str)) -> Result<(), Failure> {
+    pub fn run(self, globals: &Globals, encoding: Encoding) -> Result<(), Failure> {
         if let Some(existing) = self.new.existing_trial().filter(|_| self.if_missing) {
             let cluster = ClusterFile::load(&existing)?.id().0;
             let text = format!("Kept cluster {} in {}.\n", cluster.short(), self.new.dir.display());
@@ -109,7 +109,7 @@ impl Init {
         };
         let options = options.map_err(SetupError::Founding)?;
         let layout = quorate_config::init(&options).map_err(SetupError::Init)?;
-        let text = describe_trial(&options, &layout, first_request);
+        let text = describe_trial(&options, &layout, encoding);
         globals.output().print(&text, &CreatedTrial { cluster: layout.id.0 })
     }
 }
@@ -136,10 +136,11 @@ impl Trial {
     }
 }
 
+/// The suggested first request is a `put` for the store, and otherwise `status`.
 pub fn describe_trial(
     InitOptions { name, replicas, clients: unlimited, parties, .. }: &InitOptions,
     layout: &Layout,
-    (command, arguments): (&str, &str),
+    encoding: Encoding,
 ) -> String {
     let faults = Committee::new(*replicas).expect("clap checked the range").faults();
     let binary = binary_name();
@@ -154,14 +155,16 @@ pub fn describe_trial(
         text += &format!("  {binary} node --config {}\n", replica.display());
     }
     if let Some(client) = layout.clients.first() {
-        // The first client of a party may write only under the party's name.
-        let arguments = match (parties.first(), arguments.strip_prefix(' ')) {
-            (Some((party, _)), Some(rest)) if *unlimited == 0 && command == "put" => {
-                format!(" {party}/{rest}")
+        let config = client.display();
+        let request = match (encoding, parties.first()) {
+            (Encoding::Bytes, _) => format!("status --config {config}"),
+            // The first client of a party may write only under the party's name.
+            (Encoding::Store, Some((party, _))) if *unlimited == 0 => {
+                format!("put --config {config} {party}/greeting hello")
             }
-            _ => arguments.to_owned(),
+            (Encoding::Store, _) => format!("put --config {config} greeting hello"),
         };
-        text += &format!("  {binary} {command} --config {}{arguments}\n", client.display());
+        text += &format!("  {binary} {request}\n");
     }
     text + "\nThis machine has all private keys, so use this cluster only for trials. For production,\n\
             see 'quorate party --help'.\n"

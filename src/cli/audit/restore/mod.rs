@@ -14,6 +14,7 @@ use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::types::{Seq, Timestamp};
 use quorate_ledger::restore::{self, REVISION_MARGIN, RestoreError, RestoreOptions, Until};
 use quorate_message::Origin;
+use quorate_receipt::Encoding;
 use quorate_state::RawService;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -113,7 +114,8 @@ impl Command {
         let options = self.trial.options(&self.new, name);
         let (layout, report) = restore.create_trial(&options, &self.new.set)?;
         let stored = store_base(&layout.cluster, &restore)?;
-        let created = describe_trial(&options, &layout, ("status", ""));
+        // A restore works on any service, so it suggests no command of the store.
+        let created = describe_trial(&options, &layout, Encoding::Bytes);
         let text = format!("{}\n{stored}\n\n{created}", report.text);
         let cluster = CreatedTrial { cluster: layout.id.0 };
         globals.output().print(&text, &RestoredCluster { cluster, report })

@@ -12,6 +12,7 @@ use quorate_client::{Client, KeyValueClient};
 use quorate_core::types::Span;
 use quorate_kv::{ChangeRequest, KvOperation, RequestStatus};
 use quorate_net::node_status::MAX_REQUEST_WAIT;
+use quorate_receipt::Encoding;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -42,13 +43,6 @@ pub struct ShowStatus {
     every: Duration,
 }
 
-/// What the cluster replicates.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Service {
-    Store,
-    Other,
-}
-
 #[derive(Serialize)]
 struct StatusJson<'a> {
     #[serde(flatten)]
@@ -68,9 +62,9 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 }
 
 impl ShowStatus {
-    pub fn run(&self, globals: &Globals, service: Service) -> Result<(), Failure> {
+    pub fn run(&self, globals: &Globals, encoding: Encoding) -> Result<(), Failure> {
         // The replicas' results for this read are compared, in order to find a liar.
-        let query = (service == Service::Store).then(|| KvOperation::Size.to_bytes().into());
+        let query = (encoding == Encoding::Store).then(|| KvOperation::Size.to_bytes().into());
         let timeout = globals.timeout().unwrap_or(DEFAULT_TIMEOUT);
         let observer = Observer::new(globals.client_builder()?, timeout)?;
         let probe_timeout = globals.timeout().unwrap_or(MAX_REQUEST_WAIT).min(MAX_REQUEST_WAIT);
@@ -80,7 +74,7 @@ impl ShowStatus {
                 let checkup = observer.check(&client, query.clone(), probe_timeout).await;
                 let health = &checkup.health;
                 let serves_reads = health.is_available() || health.verdict == HealthVerdict::Full;
-                let requests = if service == Service::Store && serves_reads {
+                let requests = if encoding == Encoding::Store && serves_reads {
                     open_change_requests(&client, probe_timeout).await
                 } else {
                     Vec::new()
