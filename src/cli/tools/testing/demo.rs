@@ -14,7 +14,6 @@ use quorate_testkit::ClusterError;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// Watch a local cluster survive a liar and a crash
 ///
@@ -65,11 +64,10 @@ impl Demo {
             replicas: self.replicas,
             settings: Vec::new(),
         };
-        let narrator = Arc::new(move |line: &str| narrate!(output, "{line}"));
         crate::serve::replica::raise_file_limit();
         on_runtime(async {
             let mut stops = Stops::all_fatal()?;
-            let demo = playground::Demo::prepare(&binary, &options, narrator)?;
+            let demo = playground::Demo::prepare(&binary, &options, output)?;
             let result = tokio::select! {
                 result = self.demonstrate(&demo, &byzantine, &binary, output) => result,
                 () = stops.next() => if self.once {

@@ -4,7 +4,7 @@ use super::demo::find_replicas;
 use super::playground::{Addresses, Demo, DemoOptions, Member, Purpose};
 use crate::Failure;
 use crate::globals::on_runtime;
-use crate::output::print_json;
+use crate::output::{Output, print_json};
 use crate::serve::listening::resolve;
 use crate::serve::replica::{raise_file_limit, stdin_closed};
 use crate::signals::Stops;
@@ -15,7 +15,6 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 /// Start an empty cluster for your tests, described as JSON
 ///
@@ -108,11 +107,10 @@ impl Dev {
             replicas: self.replicas,
             settings: self.set.clone(),
         };
-        let narrator = Arc::new(|line: &str| note!("{line}"));
         raise_file_limit();
         on_runtime(async {
             let mut stops = Stops::all_fatal()?;
-            let demo = Demo::prepare(&binary, &options, narrator)?;
+            let demo = Demo::prepare(&binary, &options, Output::Json)?;
             let result = tokio::select! {
                 result = self.serve(&demo, &byzantine) => result,
                 () = stops.next() => Ok(()),

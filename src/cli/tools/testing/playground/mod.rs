@@ -19,6 +19,7 @@ pub use error::DemoError;
 pub use load::Counts;
 pub use record::ReceiptCheck;
 
+use crate::output::Output;
 use api::Controls;
 use cluster::{Action, Cluster};
 use directory::{DemoClient, DemoDirectory};
@@ -51,9 +52,6 @@ const MAX_RETRY: Span = Span::seconds(1);
 const RETRY: Span = Span::milliseconds(100);
 
 const ETCD_PORT: u16 = 2379;
-
-/// Shows the user one line about what happens.
-pub type Narrator = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// Decides the default directory, and the cluster's parameters.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -88,7 +86,8 @@ pub struct Demo {
     binary: PathBuf,
     directory: DemoDirectory,
     cluster: Arc<Cluster>,
-    narrator: Narrator,
+    /// Decides where the lines about what happens are printed.
+    output: Output,
 }
 
 /// The files of one party.
@@ -114,17 +113,17 @@ impl Demo {
     pub fn prepare(
         binary: &Path,
         options: &DemoOptions,
-        narrator: Narrator,
+        output: Output,
     ) -> Result<Demo, DemoError> {
         let directory = DemoDirectory::create(options)?;
         let cluster = Cluster::prepare(binary, &directory)?;
-        Ok(Demo { binary: binary.to_owned(), directory, cluster, narrator })
+        Ok(Demo { binary: binary.to_owned(), directory, cluster, output })
     }
 
     /// Starts the replicas and shows the tour. Then starts the gateway, the console and the load.
     pub async fn start_with_tour(&self) -> Result<(Servers, ReceiptCheck), DemoError> {
-        let Demo { binary, directory, cluster, narrator } = self;
-        let check = tour::show(binary, directory, cluster, narrator).await?;
+        let Demo { binary, directory, cluster, output } = self;
+        let check = tour::show(binary, directory, cluster, *output).await?;
         let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let addresses = |port| Addresses {
             gateway: at(port),
@@ -226,10 +225,10 @@ impl Demo {
         let config = client_config(&self.directory, identity)?;
         let client = connect(ClientBuilder::from_config(&config)?).await?;
         let gateway = Gateway::new(client.clone(), self.directory.layout.id, options);
-        let narrator = Arc::clone(&self.narrator);
+        let output = self.output;
         tokio::spawn(async move {
             if let Err(error) = gateway.serve(listener, Security::NONE).await {
-                narrator(&format!("The etcd gateway has stopped: {error}"));
+                narrate!(output, "The etcd gateway has stopped: {error}");
             }
         });
         Ok((address, client.client().clone()))
@@ -245,7 +244,7 @@ impl Demo {
         let name = self.cluster.name(id);
         let behaviour = find_behaviour(behaviour)?;
         servers.controls.apply(id, Action::Corrupt(behaviour.name)).await?;
-        (self.narrator)(&format!("   As requested, {name} now {}.", behaviour.about));
+        narrate!(self.output, "   As requested, {name} now {}.", behaviour.about);
         Ok(())
     }
 

@@ -2,7 +2,8 @@
 
 use super::directory::{DemoClient, DemoDirectory};
 use super::tour::require_value;
-use super::{DemoError, Narrator, client_builder, connect, run_command};
+use super::{DemoError, client_builder, connect, run_command};
+use crate::output::Output;
 use quorate_client::{Edit, Error, KeyValueClient};
 use quorate_kv::{KvRefusal, PolicyError};
 use quorate_state::Policy;
@@ -42,27 +43,28 @@ pub(super) async fn show(
     binary: &Path,
     directory: &DemoDirectory,
     acme: &KeyValueClient,
-    narrator: &Narrator,
+    output: Output,
 ) -> Result<ReceiptCheck, DemoError> {
-    narrator("\n4. A record that no party can change alone");
+    narrate!(output, "\n4. A record that no party can change alone");
     set_policy(directory).await?;
-    narrator(&format!(
+    narrate!(
+        output,
         "   The parties set a policy: each change under {PREFIX} needs 2 of acme, bolt and cora."
-    ));
+    );
 
     let cora = connect(client_builder(directory, DemoClient::Party(2))?).await?;
     let request = acme.request_change([Edit::put(KEY, "100")]).await?;
     cora.approve(request.number).await?;
     cora.close().await;
     require_value(acme, KEY, "100").await?;
-    narrator(&format!("   acme and cora agree that {KEY} is 100."));
+    narrate!(output, "   acme and cora agree that {KEY} is 100.");
 
     match acme.put(KEY.as_bytes(), b"120").await {
         Err(Error::Refused(KvRefusal::Policy(PolicyError::NeedsConsent { .. }))) => {}
         Err(error) => return Err(error.into()),
         Ok(_) => return Err(DemoError::ChangedAlone(KEY)),
     }
-    narrator(&format!("   put {KEY} 120: acme tries alone, and the replicas refuse."));
+    narrate!(output, "   put {KEY} 120: acme tries alone, and the replicas refuse.");
 
     let bolt = connect(client_builder(directory, DemoClient::Party(1))?).await?;
     let request = acme.request_change([Edit::put(KEY, "120")]).await?;
@@ -70,12 +72,16 @@ pub(super) async fn show(
     bolt.approve(request.number).await?;
     bolt.close().await;
     require_value(acme, KEY, "120").await?;
-    narrator("   acme requests 120, and the fee stays 100 until bolt approves. Now it is 120.");
+    narrate!(
+        output,
+        "   acme requests 120, and the fee stays 100 until bolt approves. Now it is 120."
+    );
 
     let check = save_receipt(binary, directory).await?;
     check.run(binary).await?;
-    narrator(
-        "   A receipt proves that acme and bolt agreed on 120. It is checked offline, and is valid.",
+    narrate!(
+        output,
+        "   A receipt proves that acme and bolt agreed on 120. It is checked offline, and is valid."
     );
     Ok(check)
 }

@@ -4,7 +4,8 @@
 use super::cluster::{Action, Cluster};
 use super::directory::{DemoClient, DemoDirectory};
 use super::record::{self, ReceiptCheck};
-use super::{DemoError, Narrator, client_builder, connect, sample, wait_until};
+use super::{DemoError, client_builder, connect, sample, wait_until};
+use crate::output::Output;
 use quorate_client::KeyValueClient;
 use quorate_client::internal::{await_late_answers, wrong_answers};
 use quorate_core::sync::Mutex;
@@ -17,15 +18,9 @@ use std::time::Instant;
 
 const KEY: &str = "accounts/alice";
 
-macro_rules! narrate {
-    ($narrator:expr, $($line:tt)*) => {
-        ($narrator)(&format!($($line)*))
-    };
-}
-
 struct Tour<'a> {
     cluster: &'a Arc<Cluster>,
-    narrator: &'a Narrator,
+    output: Output,
     client: KeyValueClient,
     /// The latest result that each replica sent to the client.
     results: Arc<Mutex<BTreeMap<ReplicaId, Vec<u8>>>>,
@@ -36,14 +31,14 @@ pub(super) async fn show(
     binary: &Path,
     directory: &DemoDirectory,
     cluster: &Arc<Cluster>,
-    narrator: &Narrator,
+    output: Output,
 ) -> Result<ReceiptCheck, DemoError> {
-    let tour = Tour::start(directory, cluster, narrator).await?;
+    let tour = Tour::start(directory, cluster, output).await?;
     tour.write().await?;
     sample::write_keys(directory, &tour.client).await?;
     tour.outvote_liar().await?;
     tour.replace_primary().await?;
-    let check = record::show(binary, directory, &tour.client, narrator).await?;
+    let check = record::show(binary, directory, &tour.client, output).await?;
     sample::open_proposal(binary, directory).await?;
     tour.client.close().await;
     cluster.forget_past_faults().await;
@@ -54,16 +49,16 @@ impl<'a> Tour<'a> {
     async fn start(
         directory: &DemoDirectory,
         cluster: &'a Arc<Cluster>,
-        narrator: &'a Narrator,
+        output: Output,
     ) -> Result<Tour<'a>, DemoError> {
         let names: Vec<&str> = cluster.ids().map(|id| cluster.name(id)).collect();
         narrate!(
-            narrator,
+            output,
             "Starting {} replicas, one for each party: {}.",
             names.len(),
             names.join(", ")
         );
-        narrate!(narrator, "Any {} of them may crash or lie.", cluster.committee.faults());
+        narrate!(output, "Any {} of them may crash or lie.", cluster.committee.faults());
         for id in cluster.ids() {
             cluster.apply(id, Action::Heal).await?;
         }
@@ -77,15 +72,15 @@ impl<'a> Tour<'a> {
             }
         };
         let builder = client_builder(directory, DemoClient::User)?.observer(observer);
-        Ok(Tour { cluster, narrator, client: connect(builder).await?, results })
+        Ok(Tour { cluster, output, client: connect(builder).await?, results })
     }
 
     async fn write(&self) -> Result<(), DemoError> {
-        narrate!(self.narrator, "\n1. A write");
+        narrate!(self.output, "\n1. A write");
         let duration = self.put("100").await?;
         let committee = self.cluster.committee;
         narrate!(
-            self.narrator,
+            self.output,
             "   put {KEY} 100: {} of {} replicas agreed on it, in {}.",
             committee.quorum(),
             committee.size(),
@@ -98,8 +93,8 @@ impl<'a> Tour<'a> {
         let primary = self.cluster.settle().await?.primary;
         let liar = self.cluster.ids().rfind(|id| *id != primary).unwrap_or_default();
         let name = self.cluster.name(liar);
-        narrate!(self.narrator, "\n2. A replica lies");
-        narrate!(self.narrator, "   {name} is taken over, and sends clients false results.");
+        narrate!(self.output, "\n2. A replica lies");
+        narrate!(self.output, "   {name} is taken over, and sends clients false results.");
         self.cluster.apply(liar, Action::Corrupt("client-liar")).await?;
         wait_until("the client noticed no wrong answer", async || {
             require_value(&self.client, KEY, "100").await?;
@@ -110,7 +105,7 @@ impl<'a> Tour<'a> {
         let lie = self.results.lock().remove(&ReplicaId(liar)).unwrap_or_default();
         let lie = String::from_utf8_lossy(&lie);
         narrate!(
-            self.narrator,
+            self.output,
             "   get {KEY}: {name} answers {lie:?} and is outvoted. The client returns 100."
         );
         let named: Vec<String> = wrong_answers(self.client.client())
@@ -121,7 +116,7 @@ impl<'a> Tour<'a> {
             return Err(DemoError::WrongLiar { liar: name.to_owned(), named });
         }
         narrate!(
-            self.narrator,
+            self.output,
             "   The client names the liar: {name}. The demo restarts it as an honest replica."
         );
         self.cluster.apply(liar, Action::Heal).await
@@ -130,9 +125,9 @@ impl<'a> Tour<'a> {
     async fn replace_primary(&self) -> Result<(), DemoError> {
         let before = self.cluster.settle().await?;
         let name = self.cluster.name(before.primary);
-        narrate!(self.narrator, "\n3. The primary crashes");
+        narrate!(self.output, "\n3. The primary crashes");
         narrate!(
-            self.narrator,
+            self.output,
             "   {name}, the primary of view {}, is killed with SIGKILL.",
             before.view
         );
@@ -146,7 +141,7 @@ impl<'a> Tour<'a> {
         })
         .await?;
         narrate!(
-            self.narrator,
+            self.output,
             "   put {KEY} 80: {} takes over in view {}, and the write succeeds after {}.",
             self.cluster.name(after.primary),
             after.view,
@@ -156,7 +151,7 @@ impl<'a> Tour<'a> {
         self.cluster.settle().await?;
         require_value(&self.client, KEY, "80").await?;
         narrate!(
-            self.narrator,
+            self.output,
             "   {name} restarts and rejoins. All replicas are healthy, and nothing was lost."
         );
         Ok(())
