@@ -58,19 +58,6 @@ pub(super) struct DemoDirectory {
     _lock: File,
 }
 
-#[derive(Debug)]
-enum ClaimError {
-    InUse,
-    OtherFiles,
-    System(io::Error),
-}
-
-impl From<io::Error> for ClaimError {
-    fn from(error: io::Error) -> ClaimError {
-        ClaimError::System(error)
-    }
-}
-
 impl DemoDirectory {
     pub(super) fn create(asked: &DemoOptions) -> Result<DemoDirectory, DemoError> {
         let &DemoOptions { purpose, replicas, .. } = asked;
@@ -184,40 +171,37 @@ fn create_temporary() -> Result<TempDir, DemoError> {
 fn choose(wanted: Option<&Path>) -> Result<(PathBuf, File), DemoError> {
     let mut directory = wanted.unwrap_or(Path::new(DEFAULT)).to_path_buf();
     let mut suffixes = (2..=MAX_SUFFIX).filter(|_| wanted.is_none());
-    let error = loop {
+    loop {
         match (claim(&directory), suffixes.next()) {
-            (Ok(claimed), _) => return Ok(claimed),
-            (Err(ClaimError::InUse | ClaimError::OtherFiles), Some(suffix)) => {
+            (Err(DemoError::DirectoryInUse(_) | DemoError::OtherFiles(_)), Some(suffix)) => {
                 directory = format!("{DEFAULT}-{suffix}").into();
             }
-            (Err(error), _) => break error,
+            (result, _) => return result,
         }
-    };
-    Err(match error {
-        ClaimError::InUse => DemoError::DirectoryInUse(directory),
-        ClaimError::OtherFiles => DemoError::OtherFiles(directory),
-        ClaimError::System(error) => DemoError::Prepare(directory, error),
-    })
+    }
 }
 
 /// Locks a directory, and deletes the cluster of an earlier demo. Returns the absolute path.
-fn claim(directory: &Path) -> Result<(PathBuf, File), ClaimError> {
-    fs::create_dir_all(directory)?;
-    let is_empty = fs::read_dir(directory)?.next().is_none();
-    if !is_empty && !directory.join(LOCK_FILE).exists() {
-        return Err(ClaimError::OtherFiles);
+fn claim(directory: &Path) -> Result<(PathBuf, File), DemoError> {
+    let failed = |error: io::Error| DemoError::Prepare(directory.to_owned(), error);
+    fs::create_dir_all(directory).map_err(failed)?;
+    let is_empty = fs::read_dir(directory).map_err(failed)?.next().is_none();
+    let lock_file = directory.join(LOCK_FILE);
+    if !is_empty && !lock_file.exists() {
+        return Err(DemoError::OtherFiles(directory.to_owned()));
     }
-    let lock = File::options().append(true).create(true).open(directory.join(LOCK_FILE))?;
+    let lock = File::options().append(true).create(true).open(lock_file).map_err(failed)?;
     lock.try_lock().map_err(|error| match error {
-        TryLockError::WouldBlock => ClaimError::InUse,
-        TryLockError::Error(error) => ClaimError::System(error),
+        TryLockError::WouldBlock => DemoError::DirectoryInUse(directory.to_owned()),
+        TryLockError::Error(error) => failed(error),
     })?;
     for part in [CONFIG, KEYS, RELAYED, "data", "logs"] {
-        remove_directory(&directory.join(part))?;
+        remove_directory(&directory.join(part)).map_err(failed)?;
     }
-    fs::remove_file(directory.join(TEMPORARY_MARK))
-        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
-    Ok((directory.canonicalize()?, lock))
+    match fs::remove_file(directory.join(TEMPORARY_MARK)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(error)),
+        _ => Ok((directory.canonicalize().map_err(failed)?, lock)),
+    }
 }
 
 /// Deletes a directory, if it exists.
@@ -245,8 +229,8 @@ mod tests {
         for directory in [root, &demo] {
             fs::create_dir(directory.join("data")).expect("a writable disk");
         }
-        assert!(matches!(claim(root), Err(ClaimError::OtherFiles)));
-        assert!(matches!(claim(&demo), Err(ClaimError::InUse)));
+        assert!(matches!(claim(root), Err(DemoError::OtherFiles(_))));
+        assert!(matches!(claim(&demo), Err(DemoError::DirectoryInUse(_))));
         assert!(root.join("data").exists() && demo.join("data").exists());
         lock.unlock().expect("a lock");
         claim(&demo).expect("the demo has stopped");
