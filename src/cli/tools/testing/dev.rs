@@ -1,7 +1,7 @@
 //! `quorate dev`: an empty cluster for the tests of an application.
 
 use super::demo::find_replicas;
-use super::playground::{Addresses, Demo, DemoOptions, Member, Purpose};
+use super::playground::{Addresses, Demo, DemoOptions, Member, Party, Purpose};
 use crate::Failure;
 use crate::globals::on_runtime;
 use crate::output::{Output, print_json};
@@ -81,15 +81,7 @@ struct Running<'a> {
     config: String,
     clients: &'a [PathBuf],
     replicas: &'a [Member],
-    parties: BTreeMap<&'a str, RunningParty>,
-}
-
-#[derive(Serialize)]
-struct RunningParty {
-    replica: u16,
-    config: String,
-    admin_key: String,
-    gateway: Option<SocketAddr>,
+    parties: BTreeMap<&'a str, Party>,
 }
 
 fn parse_party_gateway(text: &str) -> Result<(String, SocketAddr), String> {
@@ -135,15 +127,6 @@ impl Dev {
         let servers = demo.start_empty(byzantine, addresses).await?;
         let console = servers.console.url();
         let (site, token) = console.split_once("/#token=").expect("the URL has the token");
-        let parties = demo.parties().map(|party| {
-            let running = RunningParty {
-                replica: party.replica,
-                config: party.config.display().to_string(),
-                admin_key: party.admin_key.display().to_string(),
-                gateway: servers.party_gateways.get(party.name).copied(),
-            };
-            (party.name, running)
-        });
         print_json(&Running {
             gateway: servers.gateway,
             console,
@@ -152,7 +135,7 @@ impl Dev {
             config: demo.client_config().display().to_string(),
             clients: demo.clients(),
             replicas: demo.replicas(),
-            parties: parties.collect(),
+            parties: demo.parties(&servers),
         })?;
         std::future::pending().await
     }

@@ -31,6 +31,7 @@ use quorate_console::Console;
 use quorate_core::types::Span;
 use quorate_gateway::{Gateway, Security};
 use quorate_testkit::internal::Setting;
+use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -90,20 +91,21 @@ pub struct Demo {
     output: Output,
 }
 
-/// The files of one party.
-pub struct Party<'a> {
-    pub name: &'a str,
-    pub replica: u16,
+/// The files and the gateway of one party.
+#[derive(Serialize)]
+pub struct Party {
+    replica: u16,
     /// The configuration of its own client.
-    pub config: &'a Path,
-    pub admin_key: &'a Path,
+    config: String,
+    admin_key: String,
+    gateway: Option<SocketAddr>,
 }
 
 /// What runs beside the replicas.
 pub struct Servers {
     pub console: Console,
     pub gateway: SocketAddr,
-    pub party_gateways: BTreeMap<String, SocketAddr>,
+    party_gateways: BTreeMap<String, SocketAddr>,
     controls: Arc<Controls>,
     load: Arc<Load>,
 }
@@ -264,22 +266,22 @@ impl Demo {
         &self.cluster.members
     }
 
-    /// The parties, in the order of their replicas.
-    pub fn parties(&self) -> impl Iterator<Item = Party<'_>> {
-        self.cluster.ids().map(|replica| Party {
-            name: self.cluster.name(replica),
+    /// The parties, by name.
+    pub fn parties(&self, servers: &Servers) -> BTreeMap<&str, Party> {
+        let party = |replica: u16| Party {
             replica,
-            config: self.directory.client(DemoClient::Party(replica.into())),
-            admin_key: &self.directory.layout.admins[usize::from(replica)],
-        })
+            config: self.directory.client(DemoClient::Party(replica.into())).display().to_string(),
+            admin_key: self.directory.layout.admins[usize::from(replica)].display().to_string(),
+            gateway: servers.party_gateways.get(self.cluster.name(replica)).copied(),
+        };
+        self.cluster.ids().map(|id| (self.cluster.name(id), party(id))).collect()
     }
 
     /// The number of the party with this name.
     pub fn find_party(&self, name: &str) -> Result<usize, DemoError> {
-        self.parties().position(|party| party.name == name).ok_or_else(|| {
-            let parties = self.parties().map(|party| party.name.to_owned()).collect();
-            DemoError::NoSuchParty { name: name.to_owned(), parties }
-        })
+        let parties = Vec::from_iter(self.cluster.ids().map(|id| self.cluster.name(id).to_owned()));
+        let number = parties.iter().position(|party| party == name);
+        number.ok_or_else(|| DemoError::NoSuchParty { name: name.to_owned(), parties })
     }
 
     /// Kills all replicas.
