@@ -3,7 +3,6 @@
 use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
 use quorate_admin::store_output::{EventJson, ItemJson};
 use quorate_client::KeyRange;
 use quorate_client::internal::ReadMode;
@@ -30,7 +29,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// Decodes a key in a query parameter.
 pub(super) fn parse_key(text: &str) -> Result<Vec<u8>, ApiError> {
     let message = "invalid key: expected two hexadecimal digits per byte, e.g. 00ff";
-    unhex(text).ok_or_else(|| ApiError::new(StatusCode::BAD_REQUEST, "usage", message))
+    unhex(text).ok_or_else(|| ApiError::usage(message))
 }
 
 #[derive(Deserialize)]

@@ -26,15 +26,19 @@ impl ApiError {
         ApiError { status, name, message: message.to_string() }
     }
 
+    pub fn usage(message: impl Display) -> ApiError {
+        ApiError::new(StatusCode::BAD_REQUEST, "usage", message)
+    }
+
     pub(super) fn unavailable(message: impl Display) -> ApiError {
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", message)
     }
 
-    pub(super) fn internal(message: impl Display) -> ApiError {
+    pub fn internal(message: impl Display) -> ApiError {
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "local", message)
     }
 
-    pub(super) fn refused(message: impl Display) -> ApiError {
+    pub fn refused(message: impl Display) -> ApiError {
         ApiError::new(StatusCode::CONFLICT, "refused", message)
     }
 }

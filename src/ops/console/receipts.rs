@@ -24,6 +24,7 @@ use quorate_receipt::{
 };
 use quorate_state::Denial;
 use serde::{Deserialize, Serialize};
+use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -91,7 +92,8 @@ impl Asked {
             revision: self.revision,
             max_age: parse_text::<Span>(self.max_age)?.map(Into::into),
         };
-        options.into_question(self.question.parse().map_err(wrong_usage)?).map_err(wrong_usage)
+        let kind = self.question.parse().map_err(ApiError::usage)?;
+        options.into_question(kind).map_err(ApiError::usage)
     }
 }
 
@@ -99,16 +101,12 @@ fn parse_bytes(hex: Option<String>) -> Result<Option<Blob>, ApiError> {
     hex.map(|hex| parse_key(&hex).map(Blob::from)).transpose()
 }
 
-fn parse_text<T: FromStr<Err: ToString>>(text: Option<String>) -> Result<Option<T>, ApiError> {
-    text.map(|text| text.parse().map_err(wrong_usage)).transpose()
+fn parse_text<T: FromStr<Err: Display>>(text: Option<String>) -> Result<Option<T>, ApiError> {
+    text.map(|text| text.parse().map_err(ApiError::usage)).transpose()
 }
 
 fn parse_parties(names: &str) -> Result<Vec<Name>, ApiError> {
-    names.split(',').map(|name| name.trim().parse::<Name>().map_err(wrong_usage)).collect()
-}
-
-fn wrong_usage(problem: impl ToString) -> ApiError {
-    ApiError::new(StatusCode::BAD_REQUEST, "usage", problem.to_string())
+    names.split(',').map(|name| name.trim().parse::<Name>().map_err(ApiError::usage)).collect()
 }
 
 #[derive(Default, Serialize)]

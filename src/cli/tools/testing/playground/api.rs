@@ -9,7 +9,6 @@ use super::network::{NetworkReport, NetworkRequest, SiteName};
 use axum::body::Bytes;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use quorate_byzantine::find_behaviour;
@@ -21,7 +20,6 @@ use quorate_testkit::Finding;
 use quorate_testkit::internal::{ListedBehaviour, list_behaviours};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 pub(super) struct Controls {
@@ -166,9 +164,9 @@ impl FaultRequest {
             ActionName::Heal => Action::Heal,
             ActionName::Corrupt => {
                 let name = self.behaviour.as_deref().ok_or_else(|| {
-                    bad_request("\"corrupt\" needs a \"behaviour\": GET /api/faults lists them")
+                    ApiError::usage("\"corrupt\" needs a \"behaviour\": GET /api/faults lists them")
                 })?;
-                Action::Corrupt(find_behaviour(name).map_err(bad_request)?.name)
+                Action::Corrupt(find_behaviour(name).map_err(ApiError::usage)?.name)
             }
         })
     }
@@ -225,7 +223,7 @@ async fn judge(
     State(controls): State<Arc<Controls>>,
     request: Result<Query<VerdictRequest>, QueryRejection>,
 ) -> Result<Json<VerdictReport>, ApiError> {
-    let Query(request) = request.map_err(|error| bad_request(error.body_text()))?;
+    let Query(request) = request.map_err(|error| ApiError::usage(error.body_text()))?;
     let findings = controls.cluster.judge(request.allow_idle, request.allow_divergence).await?;
     let has_passed = findings.is_empty();
     let report = |finding: Finding| FindingReport { message: finding.to_string(), finding };
@@ -261,11 +259,7 @@ async fn set_load(
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body)
-        .map_err(|error| bad_request(format!("the request's JSON is invalid: {error}")))
-}
-
-fn bad_request(message: impl Display) -> ApiError {
-    ApiError::new(StatusCode::BAD_REQUEST, "usage", message)
+        .map_err(|error| ApiError::usage(format!("the request's JSON is invalid: {error}")))
 }
 
 impl From<DemoError> for ApiError {
@@ -273,9 +267,9 @@ impl From<DemoError> for ApiError {
         match error {
             DemoError::NoSuchReplica { .. }
             | DemoError::NoLinks
-            | DemoError::NoSuchClient { .. } => bad_request(error),
-            DemoError::Stopped => ApiError::new(StatusCode::CONFLICT, "refused", error),
-            _ => ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "local", error),
+            | DemoError::NoSuchClient { .. } => ApiError::usage(error),
+            DemoError::Stopped => ApiError::refused(error),
+            _ => ApiError::internal(error),
         }
     }
 }
