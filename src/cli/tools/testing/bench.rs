@@ -6,7 +6,7 @@ use crate::globals::Globals;
 use crate::serve::replica::raise_file_limit;
 use crate::signals::Stops;
 use clap::Args;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 use quorate_bench::{BenchError, Benchmark, Cluster, Pace, Requests, TemporaryCluster, Workload};
 use quorate_core::size::Size;
 use quorate_core::types::{MIN_REPLICAS, Span};
@@ -117,7 +117,9 @@ impl Bench {
             fill: self.fill,
             timeout: globals.timeout(),
         };
-        let progress = progress();
+        // A progress line, shown only on a terminal.
+        let progress = ProgressBar::new_spinner();
+        progress.enable_steady_tick(Duration::from_millis(200));
         let report = benchmark.run(runtime, pin!(stops.next()), &|line| progress.set_message(line));
         progress.finish_and_clear();
         globals.output().show(&report?)
@@ -154,14 +156,6 @@ impl Bench {
             Some(rate) => Pace::Open { rate },
         }
     }
-}
-
-/// A progress line, shown only on a terminal.
-fn progress() -> ProgressBar {
-    let progress = ProgressBar::new_spinner().with_style(ProgressStyle::default_spinner());
-    progress.set_draw_target(ProgressDrawTarget::stderr());
-    progress.enable_steady_tick(Duration::from_millis(200));
-    progress
 }
 
 impl From<BenchError> for Failure {
