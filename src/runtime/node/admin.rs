@@ -17,13 +17,13 @@
 use super::Published;
 use super::admin_listener;
 use super::interceptor::Inspector;
-use super::metrics::{Metrics, PeerTraffic, Traffic};
+use super::metrics::Metrics;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Response, StatusCode, Uri};
 use quorate_driver::Server;
 use quorate_net::host::is_allowed_host;
 use quorate_net::http_listener::HttpLimits;
-use quorate_net::{ConnectionState, Endpoint, PeerConnections};
+use quorate_net::{Endpoint, PeerConnections};
 use serde::Serialize;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -96,7 +96,8 @@ impl AdminContext {
                 let status = self.published.status();
                 let epoch = Arc::clone(self.server.verifier().epoch());
                 self.metrics.measure_host(&self.data);
-                let metrics = self.metrics.scrape(&status, &epoch, &self.traffic());
+                let metrics =
+                    self.metrics.scrape(&status, &epoch, &self.server, &self.peers, &self.endpoint);
                 let format = "application/openmetrics-text; version=1.0.0; charset=utf-8";
                 response(StatusCode::OK, format, metrics)
             }
@@ -126,22 +127,5 @@ impl AdminContext {
             }
         }
         text(code, body)
-    }
-
-    fn traffic(&self) -> Traffic {
-        let peers = self.peers.all().into_iter().map(|peer| PeerTraffic {
-            peer: peer.to(),
-            is_connected: peer.state() == ConnectionState::Connected,
-            outbox_bytes: peer.outbox().depth().1,
-            dropped: peer.outbox().dropped(),
-        });
-        Traffic {
-            inbox: self.server.inbox_depth(),
-            clients: self.server.outboxes().connected_clients(),
-            peers: peers.collect(),
-            sent_bytes: self.server.outboxes().sent_bytes(),
-            refused: self.endpoint.refusals().into_iter().collect(),
-            floods: self.endpoint.floods().totals(),
-        }
     }
 }

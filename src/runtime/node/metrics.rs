@@ -13,12 +13,11 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use quorate_core::types::ReplicaId;
-use quorate_driver::Depth;
+use quorate_driver::Server;
 use quorate_message::{ActiveEpoch, DropReason};
 use quorate_net::node_status::{NodeStatus, RunState};
-use quorate_net::{Directory, Principal};
+use quorate_net::{ConnectionState, Directory, Endpoint, PeerConnections, Principal};
 use quorate_replica::{Replica, ViewChangeReason};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -304,23 +303,6 @@ metrics! {
     outbox_bytes: Family<PeerLabel, Gauge>,
 }
 
-/// State of the connections, read at a scrape.
-#[derive(Default)]
-pub(super) struct Traffic {
-    /// Length of the inbox.
-    pub(super) inbox: Depth,
-    /// Number of connected clients.
-    pub(super) clients: usize,
-    /// The connections to all peers.
-    pub(super) peers: Vec<PeerTraffic>,
-    /// Bytes sent since the start, to replicas and to clients.
-    pub(super) sent_bytes: [(&'static str, u64); 2],
-    /// Refused connections since the start, by cause.
-    pub(super) refused: Vec<(&'static str, u64)>,
-    /// Floods since the start, by member, and under `None` those of strangers.
-    pub(super) floods: BTreeMap<Option<Principal>, u64>,
-}
-
 /// Whether a peer has sent anything lately. The connection alone proves little, because the kernel
 /// keeps it open for a process that hangs.
 fn is_heard(status: &NodeStatus, peer: ReplicaId) -> bool {
@@ -328,16 +310,6 @@ fn is_heard(status: &NodeStatus, peer: ReplicaId) -> bool {
     const MAX_SILENCE_MS: u64 = 10_000;
     let seen = status.peers.iter().find(|seen| seen.id == peer.0);
     seen.and_then(|seen| seen.last_seen_ago_ms).is_some_and(|ago| ago <= MAX_SILENCE_MS)
-}
-
-/// State of the connection to one peer.
-pub(super) struct PeerTraffic {
-    pub(super) peer: ReplicaId,
-    pub(super) is_connected: bool,
-    /// Bytes that wait in the outbox.
-    pub(super) outbox_bytes: usize,
-    /// Messages dropped from a full outbox since the start.
-    pub(super) dropped: u64,
 }
 
 impl Metrics {
@@ -413,7 +385,9 @@ impl Metrics {
         &self,
         status: &NodeStatus,
         epoch: &ActiveEpoch,
-        traffic: &Traffic,
+        server: &Server,
+        peers: &PeerConnections,
+        endpoint: &Endpoint,
     ) -> String {
         let reasons = status.not_ready_reasons(epoch.committee().quorum());
         self.is_ready.set(i64::from(reasons.is_empty()));
@@ -423,45 +397,52 @@ impl Metrics {
         self.party_limit_bytes.set(signed(epoch.parameters.party_quota()));
         self.is_data_full.set(i64::from(status.is_data_full(&epoch.parameters)));
         self.set_status(status);
-        self.set_traffic(traffic, status, epoch);
+        self.set_peers(peers, status, epoch);
+        self.set_traffic(server, endpoint);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)
             .expect("writing to a string does not fail");
         text
     }
 
-    fn set_traffic(&self, traffic: &Traffic, status: &NodeStatus, epoch: &ActiveEpoch) {
-        self.connected_clients.set(signed(traffic.clients));
-        self.inbox_peer_messages.set(signed(traffic.inbox.peers));
-        self.inbox_client_messages.set(signed(traffic.inbox.clients));
-        self.inbox_bytes.set(signed(traffic.inbox.bytes));
-        let connected = traffic.peers.iter().filter(|peer| peer.is_connected).count();
-        self.connected_peers.set(signed(connected));
+    fn set_peers(&self, peers: &PeerConnections, status: &NodeStatus, epoch: &ActiveEpoch) {
+        let mut connected = 0;
         // A replica that has left must not keep a series.
         self.outbox_bytes.clear();
         self.peer_connected.clear();
-        for peer in &traffic.peers {
-            let name =
-                epoch.member(peer.peer).map(|member| member.name.to_string()).unwrap_or_default();
-            let label = PeerLabel { peer: u64::from(peer.peer.0), name };
+        for peer in peers.all() {
+            let id = peer.to();
+            let is_connected = peer.state() == ConnectionState::Connected;
+            connected += i64::from(is_connected);
+            let name = epoch.member(id).map(|member| member.name.to_string()).unwrap_or_default();
+            let label = PeerLabel { peer: u64::from(id.0), name };
             // The other peers have left or not joined yet, so nobody should be alerted about them.
-            if epoch.member(peer.peer).is_some() {
-                let is_present = peer.is_connected && is_heard(status, peer.peer);
+            if epoch.member(id).is_some() {
+                let is_present = is_connected && is_heard(status, id);
                 self.peer_connected.get_or_create(&label).set(i64::from(is_present));
             }
-            self.outbox_bytes.get_or_create(&label).set(signed(peer.outbox_bytes));
-            raise(&self.dropped_messages.get_or_create(&label), peer.dropped);
+            self.outbox_bytes.get_or_create(&label).set(signed(peer.outbox().depth().1));
+            raise(&self.dropped_messages.get_or_create(&label), peer.outbox().dropped());
         }
-        for (to, bytes) in traffic.sent_bytes {
+        self.connected_peers.set(connected);
+    }
+
+    fn set_traffic(&self, server: &Server, endpoint: &Endpoint) {
+        self.connected_clients.set(signed(server.outboxes().connected_clients()));
+        let inbox = server.inbox_depth();
+        self.inbox_peer_messages.set(signed(inbox.peers));
+        self.inbox_client_messages.set(signed(inbox.clients));
+        self.inbox_bytes.set(signed(inbox.bytes));
+        for (to, bytes) in server.outboxes().sent_bytes() {
             raise(&self.sent_bytes.get_or_create(&ToLabel { to }), bytes);
         }
-        for (member, count) in &traffic.floods {
+        for (member, count) in endpoint.floods().totals() {
             // A label for each address would let outsiders make any number of time series.
             let from = member.map_or("strangers".to_owned(), |member| self.directory.label(member));
-            raise(&self.floods.get_or_create(&FromLabel { from }), *count);
+            raise(&self.floods.get_or_create(&FromLabel { from }), count);
         }
-        for (cause, count) in &traffic.refused {
-            raise(&self.refused_connections.get_or_create(&CauseLabel { cause }), *count);
+        for (cause, count) in endpoint.refusals() {
+            raise(&self.refused_connections.get_or_create(&CauseLabel { cause }), count);
         }
     }
 
