@@ -16,7 +16,7 @@ use super::report::StatusSources;
 use super::service_file::ServiceFile;
 use super::{Node, NodeBuilder, NodeError, Published, admin, lost_proofs};
 use quorate_config::{FileFollower, base_file};
-use quorate_core::crypto::{ClusterId, Ed25519, PublicKey, VotingSecret, ed25519_signer};
+use quorate_core::crypto::{Ed25519, PublicKey, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_driver::{Host, QueueLimits, Server, require_version};
 use quorate_message::{ActiveEpoch, Verifier};
@@ -29,7 +29,7 @@ use quorate_storage as storage;
 use quorate_storage::{Cores, OnSaved, Storage};
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::runtime;
@@ -188,9 +188,9 @@ async fn assemble(
 
     let service = options.service;
     let service_file = ServiceFile::check(&config.data, service.name())?;
-    let data = config.data.clone();
-    let directory = DataDirectory { id, cluster, data, options: storage_options };
-    let (storage, mut found) = open_storage(directory, server.on_saved())?;
+    let owner = storage::DiskOwner { cluster, replica: id };
+    let (storage, mut found) =
+        open_storage(&config.data, owner, storage_options, server.on_saved())?;
     let first_key = FirstKey(config.key_files.key);
     first_key.check(&found.disk, keys.first.is_some(), options.recover)?;
     if let Some(lost) = LostProofs::of(&found.disk, &genesis)? {
@@ -359,14 +359,6 @@ async fn listen(
     listening.map_err(|error| NodeError::Listen { address, error })
 }
 
-/// A data directory and its owner.
-struct DataDirectory {
-    id: ReplicaId,
-    cluster: ClusterId,
-    data: PathBuf,
-    options: storage::StorageOptions,
-}
-
 fn random_bytes() -> [u8; 32] {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).expect("the system gave random numbers before");
@@ -378,13 +370,12 @@ fn start_error(error: storage::StorageError) -> NodeError {
 }
 
 fn open_storage(
-    directory: DataDirectory,
+    data: &Path,
+    owner: storage::DiskOwner,
+    options: storage::StorageOptions,
     on_saved: OnSaved,
 ) -> Result<(Storage, storage::Found), NodeError> {
-    let DataDirectory { id, cluster, data, options } = directory;
-    let identity = storage::DiskOwner { cluster, replica: id };
-    let opened = Storage::open(&data, identity, options, on_saved);
-    let (storage, found) = opened.map_err(start_error)?;
+    let (storage, found) = Storage::open(data, owner, options, on_saved).map_err(start_error)?;
     tracing::info!(
         records = found.disk.records.len(),
         state = found.disk.states.keys().next_back().map(|seq| seq.0),
