@@ -1,32 +1,20 @@
 //! Replays each input alone, and keeps what it adds to the others (RS-2).
 
+use super::clients::reapply;
 use super::forks::{ForkCheck, history_digest};
-use super::pending::{Pending, Tail};
+use super::pending::Pending;
 use super::stop::Stop;
 use super::{
-    CLUSTER_FILE, LaterDecision, Point, RestoreError, RestoreInput, UnreachedEpoch, Until,
+    CLUSTER_FILE, LaterDecision, Point, RestoreError, RestoreInput, Restored, UnreachedEpoch, Until,
 };
 use crate::{LedgerRecord, Replay, ReplayError, ReplayEvent};
-use quorate_core::crypto::{PublicKey, Scheme};
-use quorate_core::types::{Committee, Epoch, Seq};
+use quorate_core::crypto::Scheme;
+use quorate_core::types::{Epoch, Seq};
 use quorate_execution::Executor;
 use quorate_message::{ActiveEpoch, EpochProof, VerifiedEpochProof};
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_state::{Base, MAX_RESTORED_REVISION, RawService, RawSnapshot};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// All that the inputs contain.
-pub(super) struct Merged {
-    /// The state after all batches that can be executed.
-    pub(super) last: Point,
-    /// The state at which the restore was told to stop.
-    pub(super) stop: Option<Point>,
-    pub(super) tail: Tail,
-    pub(super) unreached_epoch: Option<UnreachedEpoch>,
-    pub(super) last_epoch_start: Seq,
-    pub(super) committee: Committee,
-    pub(super) old_replicas: BTreeSet<PublicKey>,
-    pub(super) unconfirmed_programs: Option<Seq>,
-}
 
 pub(super) struct Merge {
     /// The latest state that an input has reached alone.
@@ -159,8 +147,13 @@ impl Merge {
         self.latest.is_some()
     }
 
-    /// Executes the pending batches. Fails where only the operator can choose how far to go.
-    pub(super) fn finish(self) -> Result<Merged, RestoreError> {
+    /// Executes the pending batches, and builds the base. Fails where only the operator can choose
+    /// how far to go.
+    pub(super) fn finish(
+        self,
+        service: &Arc<dyn RawService>,
+        revision_margin: u64,
+    ) -> Result<Restored, RestoreError> {
         let Merge { latest, earlier, mut stop, mut forks, pending, first_epoch, epochs, .. } = self;
         // An input is the better advice, because its proofs can certify the state of another disk.
         let epoch_after = |seq: Seq| {
@@ -177,6 +170,8 @@ impl Merge {
         }
         let tail = pending.execute(&mut executor, &mut stop, &forks)?;
         let last = Point::of(&executor);
+        // The executor would keep a second state in memory while we build the base.
+        drop(executor);
         let until = stop.until;
         let stop = stop.finish(last.seq)?;
         if tail.is_refuted && stop.as_ref().unwrap_or(&last).seq > tail.decided {
@@ -198,20 +193,37 @@ impl Merge {
         }
         let later = epochs.values().map(|(epoch, _)| epoch);
         let last_epoch = later.clone().next_back().unwrap_or(&first_epoch);
-        let last_epoch_start = last_epoch.start();
-        let committee = last_epoch.committee();
         let members = later.chain([&first_epoch]).flat_map(|epoch| &epoch.members);
-        let old_replicas = members.map(|member| member.identity).collect();
-        let unconfirmed_programs = forks.unconfirmed_programs();
-        Ok(Merged {
-            last,
-            stop,
-            tail,
+
+        let raise = |highest: u64| {
+            let raised = highest
+                .checked_add(revision_margin)
+                .filter(|raised| *raised <= MAX_RESTORED_REVISION);
+            raised.map(|raised| (highest, raised)).ok_or(RestoreError::Revision)
+        };
+        let revisions = service.revision(&RawSnapshot::new(&last.tree)).map(raise).transpose()?;
+        let end = last.seq;
+        let later_clients = last.clients.clone();
+        let later_policies = last.policies.clone();
+        let Point { seq, time, parameters, tree, mut clients, policies } = stop.unwrap_or(last);
+        let later_changes = reapply(&mut clients, &later_clients);
+        Ok(Restored {
+            base: Base::new(&**service, tree, clients, revisions.map(|(_, raised)| raised)),
+            seq,
+            time,
+            parameters,
+            decided: tail.decided,
+            end,
+            view_change_after: tail.view_change_after,
+            left_out: tail.left_out,
             unreached_epoch,
-            last_epoch_start,
-            committee,
-            old_replicas,
-            unconfirmed_programs,
+            has_epoch_ended: seq < last_epoch.start(),
+            committee: last_epoch.committee(),
+            revisions,
+            later_changes,
+            has_later_policies: policies != later_policies,
+            old_replicas: members.map(|member| member.identity).collect(),
+            unconfirmed_programs: forks.unconfirmed_programs(),
         })
     }
 }

@@ -14,14 +14,12 @@ pub use clients::LaterChange;
 pub use files::InputFile;
 
 use crate::{LedgerRecord, Replay, ReplayError};
-use merge::{Merge, Merged};
+use merge::Merge;
 use quorate_core::crypto::{PublicKey, Scheme};
 use quorate_core::types::{ClientId, Committee, Seq, Timestamp};
 use quorate_execution::{Executor, RestoreStateError, UsesProgramsError};
 use quorate_message::{ActiveEpoch, Origin, Parameters, VerifiedGenesis};
-use quorate_state::{
-    Base, ClientRecord, MAX_RESTORED_REVISION, Protection, RawService, RawSnapshot, Tree,
-};
+use quorate_state::{Base, ClientRecord, MAX_RESTORED_REVISION, Protection, RawService, Tree};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
@@ -271,44 +269,5 @@ pub fn restore<S: Scheme + Clone, E: From<RestoreError>>(
             load_base(origin)?.map(|base| Executor::on_base(&genesis, Arc::clone(service), base));
         merge.add_state(first.transpose().map_err(RestoreError::of_base)?);
     }
-    let Merged {
-        last,
-        stop,
-        tail,
-        unreached_epoch,
-        last_epoch_start,
-        committee,
-        old_replicas,
-        unconfirmed_programs,
-    } = merge.finish()?;
-    let end = last.seq;
-    let raise = |highest: u64| {
-        let raised =
-            highest.checked_add(revision_margin).filter(|raised| *raised <= MAX_RESTORED_REVISION);
-        raised.map(|raised| (highest, raised)).ok_or(RestoreError::Revision)
-    };
-    let revisions = service.revision(&RawSnapshot::new(&last.tree)).map(raise).transpose()?;
-    let later = last.clients.clone();
-    let later_policies = last.policies.clone();
-    let Point { seq, time, parameters, tree, mut clients, policies } = stop.unwrap_or(last);
-    let later_changes = clients::reapply(&mut clients, &later);
-    let base = Base::new(&**service, tree, clients, revisions.map(|(_, raised)| raised));
-    Ok(Restored {
-        base,
-        seq,
-        time,
-        parameters,
-        decided: tail.decided,
-        end,
-        view_change_after: tail.view_change_after,
-        left_out: tail.left_out,
-        unreached_epoch,
-        has_epoch_ended: seq < last_epoch_start,
-        committee,
-        revisions,
-        later_changes,
-        has_later_policies: policies != later_policies,
-        old_replicas,
-        unconfirmed_programs,
-    })
+    Ok(merge.finish(service, revision_margin)?)
 }
