@@ -44,7 +44,6 @@ pub enum Question {
 
 /// The value or the absence of a key, and who must have brought it about.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ExpectedValue {
     pub key: Blob,
     pub value: Expected,
@@ -110,39 +109,6 @@ impl fmt::Display for RequiredConsent {
 }
 
 impl ExpectedValue {
-    /// Expects nothing of a key, because you want to learn what it holds.
-    pub fn anything(key: impl AsRef<[u8]>) -> ExpectedValue {
-        let consent = RequiredConsent::default();
-        ExpectedValue { key: key.as_ref().into(), value: Expected::Anything, consent, party: None }
-    }
-
-    /// Expects that a key has this value.
-    pub fn new(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> ExpectedValue {
-        ExpectedValue {
-            value: Expected::Value(value.as_ref().into()),
-            ..ExpectedValue::anything(key)
-        }
-    }
-
-    /// Expects that a key does not exist, or, as a change, that it was deleted.
-    pub fn absent(key: impl AsRef<[u8]>) -> ExpectedValue {
-        ExpectedValue { value: Expected::Absent, ..ExpectedValue::anything(key) }
-    }
-
-    /// Also requires that at least these parties have consented to the change.
-    #[must_use]
-    pub fn with_consent(mut self, parties: impl IntoIterator<Item = Name>) -> ExpectedValue {
-        self.consent.parties.extend(parties);
-        self.consent.needed = None;
-        self
-    }
-
-    /// Also requires that this party has made the change.
-    #[must_use]
-    pub fn with_party(self, party: Name) -> ExpectedValue {
-        ExpectedValue { party: Some(party), ..self }
-    }
-
     /// Whether the receipt must show how the key got its value.
     pub(crate) fn names_parties(&self) -> bool {
         !self.consent.is_none() || self.party.is_some()

@@ -14,7 +14,9 @@ use quorate_kv::{
     ChangeCause, ConsentOperation, Edit, HistoryPage, HistoryQuery, KeyValue, KvOperation,
     KvOutcome, KvResult, MAX_SHOWN_VALUE_BYTES, StoreSummary,
 };
-use quorate_receipt::{Expected, ExpectedValue, ProvedOperation, Question, authenticate};
+use quorate_receipt::{
+    Expected, ExpectedValue, ProvedOperation, Question, RequiredConsent, authenticate,
+};
 use quorate_state::{
     Base, ClientRecord, Moment, Owner, Policy, Protection, RawSnapshot, RequestLimits, State,
 };
@@ -42,10 +44,12 @@ struct Claim {
 
 impl Claim {
     fn expected(&self, key: &str) -> ExpectedValue {
-        let mut expected = ExpectedValue::absent(key).with_consent(self.consent.clone());
-        expected.value = self.value.clone().map_or(Expected::Absent, Expected::Value);
-        expected.party = self.party.clone();
-        expected
+        ExpectedValue {
+            key: key.into(),
+            value: self.value.clone().map_or(Expected::Absent, Expected::Value),
+            consent: RequiredConsent::of(self.consent.clone(), None),
+            party: self.party.clone(),
+        }
     }
 
     /// The verdict on this claim; none if the receipt does not prove it.

@@ -19,12 +19,22 @@ use quorate_receipt::NotProvenError::{
 };
 use quorate_receipt::OutdatedError::{EpochEnded, InFuture, Replaced, TooOld};
 use quorate_receipt::{
-    ExpectedValue, ProvedOperation, Question, QuestionKind, QuestionOptions, authenticate,
+    Expected, ExpectedValue, ProvedOperation, Question, QuestionKind, QuestionOptions,
+    RequiredConsent, authenticate,
 };
 use quorate_state::{Denial, KeyRange, Policy, Protection, clients};
 use std::time::Duration;
 
 const REFUSAL: Question = Question::Refusal { party: None };
+
+fn absence_of(key: &str) -> ExpectedValue {
+    let consent = RequiredConsent::default();
+    ExpectedValue { key: key.into(), value: Expected::Absent, consent, party: None }
+}
+
+fn value_of(key: &str, value: &str) -> ExpectedValue {
+    ExpectedValue { value: Expected::Value(value.into()), ..absence_of(key) }
+}
 
 fn change(expected: ExpectedValue) -> Question {
     Question::Change { expected, revision: None }
@@ -35,19 +45,19 @@ fn state(expected: ExpectedValue) -> Question {
 }
 
 fn written(key: &str, value: &str) -> Question {
-    change(ExpectedValue::new(key, value))
+    change(value_of(key, value))
 }
 
 fn deleted(key: &str) -> Question {
-    change(ExpectedValue::absent(key))
+    change(absence_of(key))
 }
 
 fn held(key: &str, value: &str) -> Question {
-    state(ExpectedValue::new(key, value))
+    state(value_of(key, value))
 }
 
 fn absent(key: &str) -> Question {
-    state(ExpectedValue::absent(key))
+    state(absence_of(key))
 }
 
 fn name(text: &str) -> Name {
@@ -109,10 +119,8 @@ fn put_proves_only_its_key_and_value() {
         assert_eq!(objection(&put, &other), Some(NoSuchChange));
     }
     for (revision, expected) in [(5, None), (4, Some(NoSuchChange))] {
-        let question = Question::Change {
-            expected: ExpectedValue::new("b", "paid"),
-            revision: Some(revision),
-        };
+        let question =
+            Question::Change { expected: value_of("b", "paid"), revision: Some(revision) };
         assert_eq!(objection(&put, &question), expected);
     }
     assert_other_kind(&put, &REFUSAL);
@@ -121,7 +129,7 @@ fn put_proves_only_its_key_and_value() {
 
 #[test]
 fn required_party_must_be_known_and_the_same() {
-    let by = |party| change(ExpectedValue::new("b", "1").with_party(name(party)));
+    let by = |party| change(ExpectedValue { party: Some(name(party)), ..value_of("b", "1") });
     let mut put = execute(&KvOperation::put(b"b", b"1"));
     assert_eq!(objection(&put, &by("acme")), None);
     let other = OtherParty { found: name("acme"), expected: name("bolt") };
@@ -252,9 +260,10 @@ fn get_proves_only_what_its_key_held() {
         assert_eq!(objection(&found, &wrong), Some(OtherState));
     }
     assert_other_kind(&found, &written("a/1", "refunded"));
-    let refunded = || ExpectedValue::new("a/1", "refunded");
-    assert_other_kind(&found, &state(refunded().with_party(name("acme"))));
-    assert_other_kind(&found, &state(refunded().with_consent([name("acme")])));
+    let refunded = || value_of("a/1", "refunded");
+    assert_other_kind(&found, &state(ExpectedValue { party: Some(name("acme")), ..refunded() }));
+    let consent = RequiredConsent::of([name("acme")], None);
+    assert_other_kind(&found, &state(ExpectedValue { consent, ..refunded() }));
 
     let missing = execute(&KvOperation::get(b"b"));
     assert_eq!(objection(&missing, &absent("b")), None);
@@ -268,7 +277,7 @@ fn maximum_age_holds_in_both_directions() {
     let history = execute(&KvOperation::History(HistoryQuery::of("a/2")));
     let max_age = Duration::from_secs(2);
     for question in [
-        Question::State { expected: ExpectedValue::new("a/2", "open"), max_age },
+        Question::State { expected: value_of("a/2", "open"), max_age },
         Question::History { key: "a/2".into(), max_age },
     ] {
         // The receipt is made at 4 seconds.
@@ -337,8 +346,8 @@ fn change_request_proves_only_an_executed_change_and_its_own_consents() {
     use RequestStatus::{Executed, Open, Rejected, Stale, Superseded, Withdrawn};
     for status in [Open, Executed(5), Withdrawn, Rejected, Stale, Superseded] {
         for parties in 0..=3 {
-            let consent = Name::sequence("party", parties).0;
-            let question = change(ExpectedValue::new("b", "1").with_consent(consent));
+            let consent = RequiredConsent::of(Name::sequence("party", parties), None);
+            let question = change(ExpectedValue { consent, ..value_of("b", "1") });
             let is_true = status == Executed(5) && parties <= 2;
             let verdict = ask(&change_request(status), &question);
             assert_eq!(verdict.is_ok(), is_true, "{status:?}, {question:?}");
@@ -350,11 +359,13 @@ fn change_request_proves_only_an_executed_change_and_its_own_consents() {
 #[test]
 fn repeated_approval_proves_neither_the_present_state_nor_its_sender_as_the_author() {
     let mut approval = change_request(RequestStatus::Executed(5));
-    let agreed = || ExpectedValue::new("b", "1").with_consent(Name::sequence("party", 2));
-    assert_other_kind(&approval, &state(agreed()));
-    assert!(ask(&approval, &change(agreed().with_party(name("acme")))).is_err());
+    let consent = RequiredConsent::of(Name::sequence("party", 2), None);
+    let agreed = ExpectedValue { consent, ..value_of("b", "1") };
+    let by = |party| change(ExpectedValue { party: Some(name(party)), ..agreed.clone() });
+    assert_other_kind(&approval, &state(agreed.clone()));
+    assert!(ask(&approval, &by("acme")).is_err());
 
-    let question = change(agreed().with_party(name("party-1")));
+    let question = by("party-1");
     let verdict = ask(&approval, &question).expect("party 1 gave the last consent");
     assert_eq!(
         verdict.sentence(),
