@@ -15,10 +15,17 @@ use std::fmt;
 /// that of `--details`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Verdict {
-    operation: ProvedOperation,
-    value: Option<RecordedValue>,
-    change: Option<ProvedChange>,
-    party: Option<Name>,
+    /// The operation that the replicas signed for. Its client may only have read the key, so use
+    /// [`Verdict::party`] to learn who made a change.
+    pub operation: ProvedOperation,
+    /// What the key held, if you asked for its state and it existed. A history has only the digest of
+    /// a value of more than 256 bytes.
+    pub value: Option<RecordedValue>,
+    /// The change that you asked about, or the one that led to the state that you asked about.
+    pub change: Option<ProvedChange>,
+    /// The party that made the change or sent the operation. It is `None` if that party is unknown,
+    /// and never a party that has merely read the key.
+    pub party: Option<Name>,
     report: Report,
 }
 
@@ -61,29 +68,6 @@ impl Verdict {
     /// The answer in one sentence, for people.
     pub fn sentence(&self) -> &str {
         self.report.verdict()
-    }
-
-    /// What the key held, if you asked for its state and it existed. A history has only the digest of
-    /// a value of more than 256 bytes.
-    pub fn value(&self) -> Option<&RecordedValue> {
-        self.value.as_ref()
-    }
-
-    /// The party that made the change or sent the operation. It is `None` if that party is unknown,
-    /// and never a party that has merely read the key.
-    pub fn party(&self) -> Option<&Name> {
-        self.party.as_ref()
-    }
-
-    /// The change that you asked about, or the one that led to the state that you asked about.
-    pub fn change(&self) -> Option<&ProvedChange> {
-        self.change.as_ref()
-    }
-
-    /// The operation that the replicas signed for. Its client may only have read the key, so use
-    /// [`Verdict::party`] to learn who made a change.
-    pub fn operation(&self) -> &ProvedOperation {
-        &self.operation
     }
 
     #[doc(hidden)]

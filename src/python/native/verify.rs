@@ -76,13 +76,13 @@ pub(crate) fn verify(
         VerifyError::Version(_) | VerifyError::Programs => Failure::new(Kind::Config, error),
         _ => Failure::new(Kind::NotProven, error),
     })?;
-    let operation = verdict.operation();
-    let consent = verdict.change().map_or(&[][..], |change| change.cause.parties());
+    let operation = &verdict.operation;
+    let consent = verdict.change.as_ref().map_or(&[][..], |change| change.cause.parties());
     Ok(Verdict {
         sentence: verdict.sentence().to_owned(),
-        exists: verdict.value().is_some(),
-        value: verdict.value().and_then(|value| Some(value.bytes.as_ref()?.to_vec())),
-        party: verdict.party().map(ToString::to_string),
+        exists: verdict.value.is_some(),
+        value: verdict.value.as_ref().and_then(|value| Some(value.bytes.as_ref()?.to_vec())),
+        party: verdict.party.as_ref().map(ToString::to_string),
         consent: consent.iter().map(ToString::to_string).collect(),
         time: operation.time.0,
         epoch_has_ended: operation.epoch_end.is_some(),

@@ -255,7 +255,7 @@ fn get_proves_only_what_its_key_held() {
     let found = execute(&KvOperation::get(b"a/1"));
     let verdict = ask(&found, &held("a/1", "refunded")).expect("the true value");
     assert_eq!(verdict.sentence(), r#"The key "a/1" held "refunded" at 1970-01-01T00:00:04Z."#);
-    assert_eq!(verdict.party(), None, "acme has only read the key");
+    assert_eq!(verdict.party, None, "acme has only read the key");
     for wrong in [held("a/1", "paid"), absent("a/1")] {
         assert_eq!(objection(&found, &wrong), Some(OtherState));
     }

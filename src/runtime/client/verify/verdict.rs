@@ -37,13 +37,16 @@ pub struct Verdict {
 
 impl Verdict {
     pub(super) fn new(verdict: raw::Verdict) -> Verdict {
-        let operation = verdict.operation();
+        let operation = &verdict.operation;
         Verdict {
             sentence: verdict.sentence().to_owned(),
-            exists: verdict.value().is_some(),
-            value: verdict.value().and_then(|value| value.bytes.clone()).map(bytes_of),
-            party: verdict.party().map(ToString::to_string),
-            consent: verdict.change().map_or_else(Vec::new, |change| names(change.cause.parties())),
+            exists: verdict.value.is_some(),
+            value: verdict.value.as_ref().and_then(|value| value.bytes.clone()).map(bytes_of),
+            party: verdict.party.as_ref().map(ToString::to_string),
+            consent: verdict
+                .change
+                .as_ref()
+                .map_or_else(Vec::new, |change| names(change.cause.parties())),
             time: system_time(operation.time),
             epoch_has_ended: operation.epoch_end.is_some(),
             is_cluster_restored: operation.is_cluster_restored,
