@@ -10,14 +10,13 @@ use quorate_message::{Configuration, DropReason};
 
 /// Why a file proves nothing, or not what was asked.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum VerifyError {
     /// The file is not a readable receipt.
     #[error(transparent)]
     Format(ReceiptFormatError),
     /// The file has another protocol version. It may be valid, so this is no verdict.
     #[error(transparent)]
-    Version(#[doc(hidden)] VersionError),
+    Version(VersionError),
     /// The receipt is genuine, but only release 0.7 can say what it proves. This is no verdict.
     #[error(
         "this is the receipt of a call or an upload of a WebAssembly program, which only release \
@@ -29,21 +28,13 @@ pub enum VerifyError {
     NotEvidence,
     /// An evidence record cannot be decoded.
     #[error("the content is truncated or was modified ({0}): ask for another copy")]
-    Malformed(
-        #[doc(hidden)]
-        #[from]
-        Malformed,
-    ),
+    Malformed(#[from] Malformed),
     /// The receipt is invalid.
     #[error(transparent)]
-    Receipt(
-        #[doc(hidden)]
-        #[from]
-        InvalidReceipt,
-    ),
+    Receipt(#[from] InvalidReceipt),
     /// The evidence is invalid.
     #[error("the record is invalid ({0:?}): it belongs to another cluster or was modified")]
-    Evidence(#[doc(hidden)] DropReason),
+    Evidence(DropReason),
     /// The receipt names the cluster from which this one was restored.
     #[error(
         "the receipt names the old cluster, from which this one was restored: ask for a new \
@@ -90,7 +81,6 @@ impl From<DecodeError> for VerifyError {
 
 /// Why a genuine receipt does not prove what was asked.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum NotProvenError {
     /// The receipt answers another question.
     #[error("the receipt is for {found}, but this question needs {needed}")]
@@ -144,7 +134,6 @@ pub enum NotProvenError {
 
 /// Why a genuine receipt or ledger says nothing about the present. Continues "the receipt".
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum OutdatedError {
     #[error("was made at {time}, which is more than {max_age} ago: ask for a new one")]
     TooOld { time: Timestamp, max_age: Span },

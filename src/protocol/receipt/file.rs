@@ -31,18 +31,14 @@ pub struct Receipt {
     pub cluster: ClusterId,
     /// The digest of the genesis without the replicas' voting keys and names. With it, a verifier
     /// derives the cluster id from the keys that it uses (ID-2).
-    #[doc(hidden)]
     pub genesis_details: Digest,
     /// The client's request, with the operation among others.
-    #[doc(hidden)]
     pub request: Signed<Request>,
     /// The result of the operation, in the service's encoding.
     pub result: Blob,
     /// The epoch proofs from epoch 0 to the epoch in which the replicas signed.
-    #[doc(hidden)]
     pub epoch_proofs: List<EpochProof>,
     /// The signatures of the replicas.
-    #[doc(hidden)]
     pub certificate: ReceiptCertificate,
 }
 
@@ -74,21 +70,16 @@ fn operation(request: &Request, number: RequestNumber) -> Option<&Blob> {
 
 /// Why bytes cannot be decoded as a receipt.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReceiptFormatError {
     /// The bytes do not start like a receipt.
     #[error("this is no receipt; check the name of the file")]
     NoHead,
     /// The receipt has another protocol version. It may be valid.
     #[error(transparent)]
-    OtherVersion(
-        #[doc(hidden)]
-        #[from]
-        VersionError,
-    ),
+    OtherVersion(#[from] VersionError),
     /// The bytes after the head are damaged.
     #[error("this receipt is damaged: part of the file is missing or was changed ({0})")]
-    Malformed(#[doc(hidden)] Malformed),
+    Malformed(Malformed),
 }
 
 /// The facts that a receipt proves.
@@ -112,13 +103,10 @@ pub struct ProvedOperation {
     /// The party that owns the client, and alone can give it keys (CM-6). None if it has no owner.
     pub party: Option<Name>,
     /// The key that signed the request. It was one of the client's then.
-    #[doc(hidden)]
     pub key: PublicKey,
     /// The session of the process that sent the operation.
-    #[doc(hidden)]
     pub session: SessionId,
     /// The process's number for the operation.
-    #[doc(hidden)]
     pub number: RequestNumber,
     /// The sequence number of the batch that executed it.
     pub seq: Seq,
@@ -129,7 +117,6 @@ pub struct ProvedOperation {
     /// The result, in the service's encoding.
     pub result: Blob,
     /// The replicas that signed.
-    #[doc(hidden)]
     pub voters: Vec<ReplicaId>,
     /// Their names in that epoch.
     pub voter_names: Vec<Name>,

@@ -11,7 +11,6 @@ use std::time::Duration;
 /// Genuine signatures are not enough, because a refused put, a transaction that took its other
 /// branch and an approval that was later revoked all have genuine receipts.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Question {
     /// What did the key hold when the receipt was made, and was that what you expect?
     ///

@@ -31,7 +31,6 @@ pub struct Verdict {
 
 impl Verdict {
     /// Judges an operation whose signatures have been checked.
-    #[doc(hidden)]
     pub fn of(
         operation: ProvedOperation,
         question: &Question,
@@ -70,7 +69,6 @@ impl Verdict {
         self.report.verdict()
     }
 
-    #[doc(hidden)]
     pub fn report(&self) -> &Report {
         &self.report
     }
