@@ -43,11 +43,6 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// The operation; `None` if the request has none under the certified number.
-    pub fn operation(&self) -> Option<&Blob> {
-        operation(&self.request.body, self.certificate.claim().number)
-    }
-
     /// Encodes the receipt for a file or a message.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Format::Receipt.header().into_bytes();

@@ -157,7 +157,6 @@ fn receipts_prove_executed_operations() {
     {
         let decoded = Receipt::from_bytes(&receipt.to_bytes()).expect("a receipt");
         assert_eq!(decoded, receipt);
-        assert_eq!(decoded.operation(), Some(&operation.into()));
         let proved = authenticate(&verifier(4), &decoded).expect("a valid receipt");
         assert_eq!(proved.cluster, genesis(4).cluster());
         assert_eq!(proved.epoch, Epoch::FIRST);
