@@ -33,7 +33,19 @@ impl KeyValueClient {
     /// `ttl` is 2 seconds. Use 10 seconds or more if the lease should survive the failure of a
     /// replica.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
-        Lease::grant(self, ttl).await
+        let id = LeaseId(getrandom::u64().map_err(|_| Error::Closed)?.max(1));
+        let sent = uptime();
+        let (published, time) = watch::channel(LeaseTime::new(sent));
+        self.client.leases.lock().add(id, published.clone())?;
+
+        // The lease may be granted even if we never see the answer, or our caller stops waiting for
+        // it. So the value that revokes the lease on drop has to exist before we ask.
+        let renewals = JoinSet::new();
+        let mut lease = Lease { client: self.clone(), id, time, renewals, is_revoked: false };
+        let (ttl, ..) = self.lease(LeaseOperation::Grant(id, Span::from(ttl))).await?;
+        published.send_modify(|time| time.on_answer(uptime(), sent, Renewal::Confirmed(ttl)));
+        lease.renewals.spawn(renew(self.clone(), id, published));
+        Ok(lease)
     }
 
     /// Waits for the lock called `name`, and acquires it. Only one client at a time can hold a lock
@@ -148,22 +160,6 @@ fn pause_before(time: Instant) -> Duration {
 }
 
 impl Lease {
-    pub(super) async fn grant(client: &KeyValueClient, ttl: Duration) -> Result<Lease, Error> {
-        let id = LeaseId(getrandom::u64().map_err(|_| Error::Closed)?.max(1));
-        let sent = uptime();
-        let (published, time) = watch::channel(LeaseTime::new(sent));
-        client.client.leases.lock().add(id, published.clone())?;
-
-        // The lease may be granted even if we never see the answer, or our caller stops waiting for
-        // it. So the value that revokes the lease on drop has to exist before we ask.
-        let renewals = JoinSet::new();
-        let mut lease = Lease { client: client.clone(), id, time, renewals, is_revoked: false };
-        let (ttl, ..) = client.lease(LeaseOperation::Grant(id, Span::from(ttl))).await?;
-        published.send_modify(|time| time.on_answer(uptime(), sent, Renewal::Confirmed(ttl)));
-        lease.renewals.spawn(renew(client.clone(), id, published));
-        Ok(lease)
-    }
-
     /// The ID of the lease.
     pub fn id(&self) -> u64 {
         self.id.0
