@@ -212,13 +212,16 @@ impl<S: Scheme> Session<S> {
         deadline: Instant,
     ) -> Result<Ticket, SubmitError> {
         let sharing = Sharing::InLane(Lane::of(&operations));
-        let submission = self.admit(now, operations, sharing)?;
+        let submission = self.admit(now, operations)?;
         let ticket = submission.ticket;
         self.requests.queue.push(sharing, Submission { deadline, ..submission });
         Ok(ticket)
     }
 
-    /// Whether [`Session::submit_shared`] has room for more operations of this lane.
+    /// Whether the queue of this lane is below its limits. If not, take no more callers for it.
+    ///
+    /// [`Session::submit_shared`] still accepts those that you have taken. They would otherwise need
+    /// a queue of their own, in which a lease renewal could get stuck behind data (SC-4).
     pub fn has_room(&self, lane: Lane) -> bool {
         self.requests.queue.check_room(Sharing::InLane(lane)).is_ok()
     }
@@ -242,7 +245,8 @@ impl<S: Scheme> Session<S> {
 
     /// Submits operations in a request of their own, which waits for no other caller.
     pub fn submit(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Ticket, SubmitError> {
-        let submission = self.admit(now, operations, Sharing::Alone)?;
+        self.requests.queue.check_room(Sharing::Alone)?;
+        let submission = self.admit(now, operations)?;
         Ok(self.send_alone(now, submission))
     }
 
@@ -255,19 +259,14 @@ impl<S: Scheme> Session<S> {
         now: Instant,
         operations: Vec<Blob>,
     ) -> Result<Ticket, SubmitError> {
-        let submission = self.admit(now, operations, Sharing::Alone)?;
+        self.requests.queue.check_room(Sharing::Alone)?;
+        let submission = self.admit(now, operations)?;
         Ok(self.send_alone(now, Submission { wants_receipts: true, ..submission }))
     }
 
-    fn admit(
-        &mut self,
-        now: Instant,
-        operations: Vec<Blob>,
-        sharing: Sharing,
-    ) -> Result<Submission, SubmitError> {
+    fn admit(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Submission, SubmitError> {
         self.requests.check_limits(&operations)?;
         self.check_outcomes_taken()?;
-        self.requests.queue.check_room(sharing)?;
         self.submissions += 1;
         let ticket = Ticket::Submitted(self.submissions);
         let deadline = now.plus(self.settings.timeout);
