@@ -369,7 +369,9 @@ impl Requests {
         submissions: Vec<Submission>,
         out: &mut Output,
     ) {
-        let Submission { wants_receipts, deadline, .. } = submissions[0];
+        let wants_receipts = submissions[0].wants_receipts;
+        // The callers share one deadline, which must not be too early for any of them.
+        let deadline = submissions.iter().map(|submission| submission.deadline).max();
         let caller =
             |submission: &Submission| (Some(submission.ticket), submission.operations.len());
         let callers = submissions.iter().map(caller).collect();
@@ -391,9 +393,6 @@ impl Requests {
         if wants_receipts {
             self.awaiting_receipts.insert(first);
         }
-        // The callers of a shared bundle have one deadline, which must not be too early for any.
-        let is_alone = sharing == Sharing::Alone;
-        let deadline = if is_alone { deadline } else { now.plus(self.config.settings.timeout) };
         let bundle = Bundle {
             sharing,
             callers,
@@ -401,7 +400,7 @@ impl Requests {
             operations,
             sent_at: now,
             sent: self.delivery.send(now, request, out),
-            deadline: Some(deadline),
+            deadline,
             receipts: if wants_receipts { Receipts::Requested } else { Receipts::NotRequested },
             refusals: Tally::default(),
             declined: None,
@@ -760,7 +759,11 @@ impl Requests {
         for first in Vec::from_iter(late.map(|(first, _)| *first)) {
             self.stop_waiting(first, out);
         }
-        if is_late(self.queue.first_deadline()) {
+    }
+
+    /// Ends the wait of the callers whose operations are still unsigned at their deadline.
+    pub(super) fn expire_queued(&mut self, now: Instant, out: &mut Output) {
+        if self.queue.first_deadline().is_some_and(|deadline| deadline <= now) {
             for ticket in self.queue.remove(|submission| submission.deadline <= now) {
                 let outcome = match ticket {
                     Ticket::Submitted(_) => TicketOutcome::NotSent,

@@ -725,6 +725,7 @@ impl<S: Scheme> Session<S> {
             };
             self.requests.queue.push(Sharing::Alone, submission);
         }
+        self.requests.expire_queued(now, &mut self.out);
         if self.requests.needs_session(now) || self.renewal_due().is_some_and(|due| due <= now) {
             self.new_session.ask_if_due(now, &mut self.out);
         } else {

@@ -116,7 +116,8 @@ impl<T> Verified<T> {
 }
 
 impl<T: Signable> Verified<Signed<T>> {
-    /// Signs a body of this replica.
+    /// Signs a body of this replica. The signer vouches for all that is inside it, so build a
+    /// view-change or a new-view only from verified parts.
     pub fn sign(
         body: T,
         domain: impl Into<SigningDomain>,

@@ -181,3 +181,23 @@ fn each_lease_operation_travels_in_the_control_lane() {
         assert_eq!(Lane::of(&[bytes]), Lane::Control, "{operation:?}");
     }
 }
+
+#[test]
+fn operations_are_not_signed_after_their_deadline_even_if_the_tick_is_late() {
+    let mut client = patient_client();
+    let ticket =
+        client.session.submit_shared(client.now, vec!["a".into()], client.now.plus(Span(1)));
+    client.session.send_due(client.now.plus(Span(1)));
+    assert_eq!(client.outcomes(), [(ticket.expect("there is room"), TicketOutcome::NotSent)]);
+}
+
+#[test]
+fn time_in_the_queue_counts_towards_the_deadline() {
+    let mut client = patient_client();
+    let deadline = client.now.plus(Span::milliseconds(100));
+    let ticket = client.session.submit_shared(client.now, vec!["a".into()], deadline);
+    client.wait(Span::milliseconds(90));
+    client.wait(Span::milliseconds(10));
+    let unknown = TicketOutcome::Unknown { declined: None };
+    assert_eq!(client.outcomes(), [(ticket.expect("there is room"), unknown)]);
+}

@@ -31,6 +31,12 @@ impl ClientTask {
 
     /// Gives a call to the session, or keeps it until the session has room.
     pub(super) fn submit(&mut self, now: Instant, waiting: Waiting) {
+        if waiting.deadline <= now {
+            let is_read = waiting.call.is_read();
+            let error =
+                if is_read { self.error_of_unanswered_read() } else { self.error_of_unsent() };
+            return waiting.call.fail(error);
+        }
         let submitted = match &waiting.call {
             Call::Submit(operations, _) => {
                 self.session.submit_shared(now, operations.clone(), waiting.deadline)
@@ -52,13 +58,7 @@ impl ClientTask {
     pub(super) fn submit_waiting(&mut self) {
         let now = self.clock.now();
         for waiting in std::mem::take(&mut self.calls.waiting) {
-            if waiting.deadline > now {
-                self.submit(now, waiting);
-            } else if waiting.call.is_read() {
-                waiting.call.fail(self.error_of_unanswered_read());
-            } else {
-                waiting.call.fail(self.error_of_unsent());
-            }
+            self.submit(now, waiting);
         }
         self.session.send_due(now);
     }

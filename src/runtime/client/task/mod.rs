@@ -215,14 +215,17 @@ impl ClientTask {
     fn on_alarm(&mut self) {
         let now = self.clock.now();
         self.note_arrivals();
+        let is_check_due = self.connection_check_due <= now;
+        if is_check_due {
+            self.discard_unwanted(now);
+        }
         self.session.on_tick(now);
-        if self.connection_check_due <= now {
+        if is_check_due {
             self.connection_check_due = now.plus(CONNECTION_CHECK);
             if !self.connections.was_connected() {
                 self.check_refusals();
             }
             self.end_watches_if_revoked();
-            self.discard_unwanted(now);
         }
     }
 

@@ -161,7 +161,7 @@ const LATER: Instant = Instant(1 << 40);
 fn submit(task: &mut ClientTask) -> Receiver<Vec<Done>> {
     let (reply, receiver) = oneshot::channel();
     let call = Call::Submit(vec![Blob::from("x")], reply);
-    task.submit(task.clock.now(), Waiting { call, deadline: Instant(u64::MAX) });
+    task.submit(task.clock.now(), Waiting { call, deadline: LATER.plus(Span::seconds(30)) });
     task.advance();
     receiver
 }
