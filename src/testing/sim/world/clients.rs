@@ -272,7 +272,7 @@ impl World {
                 self.submit_random(index);
                 // Some callers come at the same moment, so that they can share a request.
                 let client = &self.clients[index];
-                if client.left % 3 == 2 && client.pending.len() < MAX_PENDING {
+                if client.left % 6 == 5 && client.pending.len() < MAX_PENDING {
                     self.submit_random(index);
                 }
                 self.clients[index].session.send_due(self.now);
