@@ -12,7 +12,7 @@ use quorate_core::wire::Blob;
 use quorate_message::{Prepare, Signed};
 use quorate_replica::{Compaction, Record, Save};
 use quorate_state::Tree;
-use quorate_storage::{DiskOwner, Found, Storage, StorageOptions};
+use quorate_storage::{Disk, DiskOwner, Found, Storage, StorageOptions};
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Instant;

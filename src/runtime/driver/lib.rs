@@ -49,14 +49,13 @@
 //! | `answers` | the worker for answers that would block the event loop |
 //! | `outboxes` | encodes and queues outgoing messages |
 //! | `limits` | the bounds of all queues |
-//! | `disk`, `platform` | what the caller provides |
+//! | `platform` | what the caller provides, besides a [`Disk`] |
 //!
 //! The event loop is a state machine, so its caller can look at the replica, or crash it, between
 //! any two stages. Connections and workers are futures that need no particular runtime.
 
 mod answers;
 mod budget;
-mod disk;
 mod event;
 mod event_loop;
 mod inbox;
@@ -70,12 +69,12 @@ mod signature_cache;
 mod step;
 mod turns;
 
-pub use disk::Disk;
 pub use event_loop::{EventLoop, Host, LoopProgress, StopError, require_version};
 pub use inbox::{Depth, MessageSource};
 pub use limits::QueueLimits;
 pub use outboxes::{OpenOutbox, Outboxes};
 pub use platform::{Platform, Sleep};
+pub use quorate_storage::Disk;
 pub use receive::ReceiveError;
 pub use server::Server;
 pub use signature_cache::SignatureCache;

@@ -26,7 +26,7 @@ use quorate_net::refusal::Counters;
 use quorate_net::{Acceptor, Alarm, Endpoint};
 use quorate_replica::{DiskContents, Effects, LostProofs, Replica, StartOptions, VerifiedRecord};
 use quorate_storage as storage;
-use quorate_storage::{Cores, OnSaved, Storage};
+use quorate_storage::{Cores, Disk, OnSaved, Storage};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -189,7 +189,7 @@ async fn assemble(
     let service = options.service;
     let service_file = ServiceFile::check(&config.data, service.name())?;
     let owner = storage::DiskOwner { cluster, replica: id };
-    let (storage, mut found) =
+    let (mut storage, mut found) =
         open_storage(&config.data, owner, storage_options, server.on_saved())?;
     let first_key = FirstKey(config.key_files.key);
     first_key.check(&found.disk, keys.first.is_some(), options.recover)?;

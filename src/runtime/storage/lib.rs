@@ -6,14 +6,14 @@
 //!
 //! | path | content | written |
 //! | --- | --- | --- |
-//! | `log/` | votes and batches; the older ones are the archive for followers | by each [`Storage::sync`] |
+//! | `log/` | votes and batches; the older ones are the archive for followers | by each [`Disk::sync`] |
 //! | `states.redb` | the saved state, as differences to earlier ones | rarely, by a thread |
 //! | `values/` | its large values | with it |
 //! | `voting-keys` | the secrets of this epoch and the next, bound to the log | for each epoch |
 //! | `links/` | the epoch proofs | for each epoch |
 //!
-//! [`Storage::append`] collects records. [`Storage::sync`] makes them durable with one write and
-//! one sync, and returns the [`Durable`] that the messages depending on them need.
+//! [`Disk::append`] collects records. [`Disk::sync`] makes them durable with one write and
+//! one sync, and returns the `Durable` that the messages depending on them need.
 //!
 //! A start refuses damage that may hide a promise, with an error that names the file, the position
 //! and the fix. It leaves out all other damaged data, which the replica then fetches. An open
@@ -24,6 +24,7 @@
 //!
 //! | module | content |
 //! | --- | --- |
+//! | `disk` | the operations that a running replica uses |
 //! | `log` | the write-ahead log and the voting keys |
 //! | `states`, `state_writer` | the saved states, and the thread that writes them |
 //! | `store` | the database file that holds them |
@@ -35,6 +36,7 @@
 //! | `read_only` | the same operations without any effect on the disk, for [`inspect`] |
 
 mod chain;
+mod disk;
 mod error;
 pub mod file_system;
 mod health;
@@ -55,6 +57,7 @@ mod store;
 mod tests;
 
 pub use chain::has_epoch_ended;
+pub use disk::Disk;
 pub use error::StorageError;
 pub use health::{DiskHealth, FileKind};
 pub use log::ArchiveReader;
@@ -70,12 +73,11 @@ use log::{Log, Manifest};
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, Epoch, ReplicaId, Seq};
 use quorate_message::EpochProof;
-use quorate_replica::Durable;
-use quorate_replica::{Compaction, RawDisk, Record, Save, StoredKeys};
+use quorate_replica::{RawDisk, Record};
 use quorate_state::Tree;
 use scrub::{Scrubber, Targets};
 use state_writer::{StateStore, StateWriter};
-use states::{Job, StateFiles, States};
+use states::{StateFiles, States};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -276,62 +278,8 @@ impl Storage {
         Ok((storage, found))
     }
 
-    /// Lets repairs proceed. Call this between steps. The first call begins the checks in the
-    /// background, which would otherwise slow down the start.
-    ///
-    /// Returns a checkpoint if a repair of the log was queued for the next sync. The repair is
-    /// complete after a compaction with a saved state at or above that checkpoint (ST-13).
-    pub fn poll_repair(&mut self) -> Result<Option<Seq>, StorageError> {
-        if !std::mem::replace(&mut self.has_begun_checks, true) {
-            self.state_writer.queue().push(Job::Repair);
-            self.scrubber.start();
-        }
-        self.log.begin_repair()
-    }
-
     pub fn health(&self) -> DiskHealth {
         DiskHealth { archive_gaps: self.log.archive_gaps(), ..self.log.health().get() }
-    }
-
-    /// Queues a compaction and then records for the next [`Storage::sync`].
-    pub fn append(
-        &mut self,
-        compaction: Option<Compaction>,
-        records: &[Record],
-    ) -> Result<(), StorageError> {
-        self.log.append(compaction.as_ref(), records)
-    }
-
-    /// Makes all queued records durable, usually with one write and one sync. Decided batches alone
-    /// wait for a later call (ST-7).
-    ///
-    /// After [`StorageError::Full`] the records stay queued for the next call. No message that
-    /// depends on them may be sent before a call succeeds. After any other error, nothing is
-    /// written again.
-    pub fn sync(&mut self) -> Result<Durable, StorageError> {
-        let durable = self.log.sync()?;
-
-        // The log now has the certificate of this state, so it can replace the earlier ones (CP-8).
-        if self.log.saved() > self.forgotten {
-            self.forgotten = self.log.saved();
-            self.state_writer.queue().push(Job::Forget(self.forgotten));
-        }
-        Ok(durable)
-    }
-
-    /// Replaces the voting keys, durably. Call this after the sync of the records that come with
-    /// them (ST-8).
-    pub fn store_keys(&mut self, keys: &StoredKeys) -> Result<(), StorageError> {
-        self.log.store_keys(keys)
-    }
-
-    /// Writes the epoch proof with which an epoch begins, durably.
-    pub fn add_epoch_proof(
-        &self,
-        epoch: Epoch,
-        epoch_proof: &EpochProof,
-    ) -> Result<(), StorageError> {
-        self.chain.write(epoch, epoch_proof)
     }
 
     /// Whether records are queued for a sync.
@@ -339,21 +287,8 @@ impl Storage {
         self.log.has_waiting()
     }
 
-    /// Queues a state for writing.
-    pub fn save(&mut self, save: Save) {
-        self.state_writer.queue().push(Job::Save(save));
-    }
-
     pub fn archive_reader(&self) -> ArchiveReader {
         self.log.reader()
-    }
-
-    /// Marks the directory as an old copy, so that [`Storage::open`] refuses it from now on (ST-5).
-    pub fn mark_rolled_back(&self) -> Result<(), StorageError> {
-        let path = self.directory.join(ROLLED_BACK);
-        let marked =
-            self.files.create(&path).and_then(|_| self.files.sync_directory(&self.directory));
-        marked.or_full_or_fatal("creating", &path)
     }
 
     /// Whether the thread of a worker would be awake.

@@ -3,10 +3,12 @@
 use super::*;
 use crate::log::KEY_FILE;
 use crate::simulated::SimulatedFiles;
+use crate::states::Job;
 use quorate_core::crypto::{Signature, VotingSecret};
 use quorate_core::random::Random;
 use quorate_core::types::{Epoch, View};
 use quorate_message::{Batch, BatchItem, CommitCertificate, Prepare, Signed};
+use quorate_replica::{Compaction, Save, StoredKeys};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

@@ -13,7 +13,7 @@ use quorate_kv::{KeyValue, KvOperation};
 use quorate_message::{Batch, BatchItem, Parameters, Request, Signed};
 use quorate_node::internal::ReplicaConfig;
 use quorate_replica::Save;
-use quorate_storage::{DiskOwner, Storage, StorageOptions};
+use quorate_storage::{Disk, DiskOwner, Storage, StorageOptions};
 use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};

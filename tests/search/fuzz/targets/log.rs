@@ -9,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_replica::Record;
-use quorate_storage::{DiskOwner, Storage, StorageError, StorageOptions};
+use quorate_storage::{Disk, DiskOwner, Storage, StorageError, StorageOptions};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
