@@ -124,17 +124,12 @@ impl UnverifiedBatch {
 
 /// A batch in which every request is signed by its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct VerifiedBatch(Batch);
+pub struct VerifiedBatch(UnverifiedBatch);
 
 impl VerifiedBatch {
     /// Called by the verifier after checking all signatures.
     pub(super) fn checked(batch: UnverifiedBatch) -> VerifiedBatch {
-        VerifiedBatch(batch.0)
-    }
-
-    /// The size of the encoded batch.
-    pub fn size(&self) -> usize {
-        self.0.size()
+        VerifiedBatch(batch)
     }
 
     /// Treats a proposed batch as verified if `f + 1` replicas other than `own` have accepted it.
@@ -159,12 +154,7 @@ impl VerifiedBatch {
             .filter(|replica| *replica != own)
             .collect();
         let is_accepted = batch.digest() == digest && accepted_by.len() >= committee.weak_quorum();
-        is_accepted.then(|| VerifiedBatch(batch.0.clone()))
-    }
-
-    /// The timestamp that the primary has proposed for the batch.
-    pub fn time(&self) -> Timestamp {
-        self.0.time()
+        is_accepted.then(|| VerifiedBatch(batch.clone()))
     }
 
     /// The digest of the batch.
@@ -174,12 +164,12 @@ impl VerifiedBatch {
 
     /// Returns the batch as an `UnverifiedBatch`, so that it must be checked again before it is
     /// accepted.
-    pub fn as_unverified(&self) -> UnverifiedBatch {
-        UnverifiedBatch(self.0.clone())
+    pub fn as_unverified(&self) -> &UnverifiedBatch {
+        &self.0
     }
 
     pub fn into_batch(self) -> Batch {
-        self.0
+        self.0.without_check()
     }
 }
 

@@ -146,7 +146,7 @@ impl Core {
         let Some(slot) = self.views().slot(seq).filter(|slot| slot.proposal().is_none()) else {
             return BTreeSet::new();
         };
-        let received = self.proposals.pending(seq).map(|pending| pending.body.digest());
+        let received = self.proposals.pending(seq).map(|pending| pending.body.batch().digest());
         let voters =
             slot.prepares().voters_except(received).chain(slot.commits().voters_except(received));
         voters.filter(|voter| *voter != self.id && *voter != self.views().primary()).collect()
@@ -158,8 +158,9 @@ impl Core {
         let accepted =
             self.views().accepted(seq.next()).filter_map(|(_, digest)| self.batches.get(digest));
         let pending = self.proposals.all_pending().filter(|(number, _)| *number > seq);
-        let sizes =
-            accepted.map(Batch::size).chain(pending.map(|(_, pending)| pending.body.size()));
+        let sizes = accepted
+            .map(Batch::size)
+            .chain(pending.map(|(_, pending)| pending.body.batch().size()));
         sizes.sum::<usize>() as u64
     }
 

@@ -2,10 +2,8 @@
 //! that are not accepted yet, and when the others were accepted and voted on. All of it is reset
 //! when the replica leaves the view.
 
-use quorate_core::types::{Committee, Digest, Instant, ReplicaId, Seq, Timestamp};
-use quorate_message::{
-    Batch, Evidence, PrePrepare, Signed, UnverifiedBatch, Verified, VerifiedBatch,
-};
+use quorate_core::types::{Committee, Instant, ReplicaId, Seq};
+use quorate_message::{Evidence, PrePrepare, Signed, UnverifiedBatch, Verified, VerifiedBatch};
 use quorate_pbft::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -121,15 +119,9 @@ impl PendingProposal {
     ) -> Option<VerifiedBatch> {
         let PendingProposal { proposal, body, .. } = self;
         let votes = slot.prepares().matching(proposal.body.digest);
-        let checked = |batch: &UnverifiedBatch| {
-            VerifiedBatch::checked_by_others(committee, own, proposal, batch, votes)
-        };
-        match body {
-            BatchState::Unverified(batch) | BatchState::Checking(batch) => checked(batch),
-            // We have checked the signatures ourselves, but may still need the votes of others, for
-            // example because the batch's timestamp is far from our clock.
-            BatchState::Verified(batch) => checked(&batch.as_unverified()),
-        }
+        // Even if we have checked the signatures ourselves, we may still need the votes of others,
+        // for example because the batch's timestamp is far from our clock.
+        VerifiedBatch::checked_by_others(committee, own, proposal, body.batch(), votes)
     }
 }
 
@@ -145,32 +137,11 @@ pub(crate) enum BatchState {
 }
 
 impl BatchState {
-    pub(crate) fn digest(&self) -> Digest {
+    /// The batch, whatever the progress of its check.
+    pub(crate) fn batch(&self) -> &UnverifiedBatch {
         match self {
-            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.digest(),
-            BatchState::Verified(batch) => batch.digest(),
-        }
-    }
-
-    pub(crate) fn time(&self) -> Timestamp {
-        match self {
-            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.time(),
-            BatchState::Verified(batch) => batch.time(),
-        }
-    }
-
-    pub(crate) fn size(&self) -> usize {
-        match self {
-            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.size(),
-            BatchState::Verified(batch) => batch.size(),
-        }
-    }
-
-    /// The batch, for uses that need no signature check because a certificate names its digest.
-    pub(crate) fn without_check(self) -> Batch {
-        match self {
-            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch.without_check(),
-            BatchState::Verified(batch) => batch.into_batch(),
+            BatchState::Unverified(batch) | BatchState::Checking(batch) => batch,
+            BatchState::Verified(batch) => batch.as_unverified(),
         }
     }
 }

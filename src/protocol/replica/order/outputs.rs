@@ -185,9 +185,14 @@ impl Replica {
         if self.core.batches.has(digest) {
             return;
         }
-        match self.core.proposals.pending(seq).filter(|pending| pending.body.digest() == digest) {
+        match self
+            .core
+            .proposals
+            .pending(seq)
+            .filter(|pending| pending.body.batch().digest() == digest)
+        {
             // Correct replicas have voted for this batch, so we need not check its signatures.
-            Some(pending) => self.store_batch(pending.body.clone().without_check()),
+            Some(pending) => self.store_batch(pending.body.batch().clone().without_check()),
             None => {
                 let voters = certificate.voters().collect();
                 let primary = Some(self.core.epoch.committee().primary(certificate.view()));

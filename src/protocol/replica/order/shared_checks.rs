@@ -98,7 +98,7 @@ impl Replica {
         }
         let earlier = self.core.proposals.pending(seq).cloned();
         let is_known =
-            earlier.as_ref().is_some_and(|earlier| earlier.body.digest() == batch.digest());
+            earlier.as_ref().is_some_and(|earlier| earlier.body.batch().digest() == batch.digest());
         if !is_known && let Some(earlier) = earlier {
             self.report_evidence(proposal.conflict(&earlier.proposal));
 
@@ -146,7 +146,7 @@ impl Replica {
         // The batch's timestamp sets the clock of the replicated state, so a faulty primary must
         // not choose it freely. Our own clock may be the wrong one, though. So we do not refuse the
         // batch, but wait until `f + 1` others have voted for it.
-        if !self.is_time_near(body.time()) {
+        if !self.is_time_near(body.batch().time()) {
             return;
         }
         match body {
@@ -278,7 +278,7 @@ impl Replica {
     fn awaiting_others(&self) -> impl Iterator<Item = (Seq, &PendingProposal)> {
         self.core.proposals.all_pending().filter(|(_, pending)| {
             matches!(pending.body, BatchState::Unverified(_))
-                && self.is_time_near(pending.body.time())
+                && self.is_time_near(pending.body.batch().time())
         })
     }
 
@@ -292,7 +292,7 @@ impl Replica {
         let overdue: Vec<(Seq, Digest)> = self
             .awaiting_others()
             .filter(|(_, pending)| now.since(pending.since) >= timeout)
-            .map(|(seq, pending)| (seq, pending.body.digest()))
+            .map(|(seq, pending)| (seq, pending.body.batch().digest()))
             .collect();
         for (seq, digest) in overdue {
             let slot = self.core.agreement.views().slot(seq);
