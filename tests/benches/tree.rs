@@ -97,10 +97,13 @@ fn checkpoints(criterion: &mut Criterion, name: &str, tree: &mut Tree, keys: u64
 }
 
 fn puts(criterion: &mut Criterion, tree: &Tree) {
-    let mut tree = tree.clone();
-    let mut number = 0;
     // The snapshot shares the old nodes, so they are copied.
-    criterion.bench_function("put, beside a snapshot", |bencher| {
+    overwrites(criterion, "put, beside a snapshot", &mut tree.clone());
+}
+
+fn overwrites(criterion: &mut Criterion, name: &str, tree: &mut Tree) {
+    let mut number = 0;
+    criterion.bench_function(name, |bencher| {
         bencher.iter_batched(
             || {
                 number += 7919;
@@ -113,17 +116,7 @@ fn puts(criterion: &mut Criterion, tree: &Tree) {
 }
 
 fn puts_in_place(criterion: &mut Criterion, tree: &mut Tree) {
-    let mut number = 0;
-    criterion.bench_function("put, in place", |bencher| {
-        bencher.iter_batched(
-            || {
-                number += 7919;
-                (key(number % MANY), value(number), Seq(number))
-            },
-            |(key, value, stamp)| tree.put(&key, value, stamp),
-            BatchSize::LargeInput,
-        );
-    });
+    overwrites(criterion, "put, in place", tree);
     let mut new = MANY;
     criterion.bench_function("put, a new key", |bencher| {
         bencher.iter_batched(

@@ -10,7 +10,7 @@ mod switch;
 mod work;
 
 use super::*;
-use crate::model::Store as Model;
+use crate::model::{Room, Store as Model};
 use crate::random_operations as operations;
 use proptest::prelude::*;
 use quorate_core::crypto::PublicKey;
@@ -109,6 +109,13 @@ fn is_done(result: &KvResult) -> bool {
     matches!(result, KvResult::Done { .. })
 }
 
+fn events_in(result: KvResult) -> List<Event> {
+    match result {
+        KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } => events,
+        other => panic!("{other:?}"),
+    }
+}
+
 fn get_at(key: &str, revision: u64) -> KvOperation {
     let range = Range { revision, ..Range::of(KeyRange::single(key.as_bytes())) };
     KvOperation::Do(Action::Range(range))
@@ -136,6 +143,16 @@ fn stream(
 /// A block without comparisons.
 fn always(actions: &[Action]) -> Block {
     Block { then: actions.to_vec().into(), ..Block::default() }
+}
+
+fn txn(actions: &[Action]) -> KvOperation {
+    KvOperation::Txn(vec![always(actions)].into())
+}
+
+fn attach(key: &[u8], value_bytes: usize, lease: LeaseId) -> KvOperation {
+    let key = key.into();
+    let value = Some(vec![7; value_bytes].into());
+    KvOperation::Do(Action::Put(Put { key, value, lease: Some(lease), returns_previous: false }))
 }
 
 #[test]
@@ -218,10 +235,7 @@ fn events_name_who_wrote_and_who_deleted() {
     for until in [3, 5] {
         let watch =
             KvOperation::Watch(WatchQuery { keys: KeyRange::all(), after: 1, until, skip: 0 });
-        let KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } = store.query(&watch)
-        else {
-            panic!("no events");
-        };
+        let events = events_in(store.query(&watch));
         let writers: Vec<_> = events.iter().map(|event| event.writer).collect();
         assert_eq!(writers, [1, 2, 3, 4].map(|id| Some(ClientId(id)))[..until as usize - 1]);
     }
@@ -264,7 +278,7 @@ fn largest_operations_do_not_outgrow_the_history() {
         let key = key.as_str().into();
         Action::Put(Put { key, value: None, lease: None, returns_previous: false })
     };
-    let touch_all = KvOperation::Txn(vec![always(&Vec::from_iter(keys.iter().map(touch)))].into());
+    let touch_all = txn(&Vec::from_iter(keys.iter().map(touch)));
     let sizes = [(); 4].map(|()| {
         assert!(store.run_within(CAP.times(20), &touch_all).is_some_and(|result| is_done(&result)));
         store.summary().history_bytes
@@ -280,13 +294,8 @@ fn keys_of_a_lease_fit_into_a_result() {
     store.context.may_do_everything = true;
     store.context.cap = CAP.times(100);
     store.run(&KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(9))));
-    let attach = |index| {
-        let key = format!("{index:4000}").as_str().into();
-        let value = Some(Blob::default());
-        let put = Put { key, value, lease: Some(LeaseId(7)), returns_previous: false };
-        KvOperation::Do(Action::Put(put))
-    };
-    let attached = (0..500).take_while(|index| is_done(&store.run(&attach(*index)))).count();
+    let nth = |index| attach(format!("{index:4000}").as_bytes(), 0, LeaseId(7));
+    let attached = (0..500).take_while(|index| is_done(&store.run(&nth(*index)))).count();
     assert!(attached > 300, "{attached}");
     let revoked = store.run(&KvOperation::Lease(LeaseOperation::Revoke(LeaseId(7))));
     assert!(revoked.to_bytes().len() as u64 <= RequestLimits::default().result_bytes);
@@ -295,8 +304,8 @@ fn keys_of_a_lease_fit_into_a_result() {
 #[test]
 fn transaction_with_failed_range_has_no_effect() {
     let mut store = Solo::new();
-    let block = always(&[Action::put(b"a", b"1"), all_at(9)]);
-    assert_eq!(store.run(&KvOperation::Txn(vec![block].into())), refused(KvRefusal::Future));
+    let transaction = txn(&[Action::put(b"a", b"1"), all_at(9)]);
+    assert_eq!(store.run(&transaction), refused(KvRefusal::Future));
     assert_eq!(store.summary().revision, 1);
 }
 
@@ -365,14 +374,7 @@ fn compacted_history_is_removed_and_cannot_be_read() {
 #[test]
 fn data_and_history_stay_within_their_space() {
     let mut store = Solo::new();
-    store.context.space = Space {
-        data: 1 << 20,
-        history: 20_000,
-        client: None,
-        party: u64::MAX,
-        uses_party_quota: false,
-        leases: LEASES,
-    };
+    store.context.space.history = 20_000;
     for round in 0..500u32 {
         store.put(&format!("key{}", round % 7), &"x".repeat(200));
         if round % 3 == 0 {
@@ -479,18 +481,11 @@ fn transaction_cannot_pass_over_its_changes_again_and_again() {
 #[test]
 fn watch_returns_each_change_of_large_transactions_once() {
     let mut store = Solo::new();
-    store.context.space = Space {
-        data: 64 << 20,
-        history: 64 << 20,
-        client: None,
-        party: u64::MAX,
-        uses_party_quota: false,
-        leases: LEASES,
-    };
+    store.context.space.data = 64 << 20;
+    store.context.space.history = 64 << 20;
     for round in 0..3u8 {
         let put = |key: &[u8]| Action::put(key, vec![round; 900_000]);
-        let then = vec![put(b"a"), Action::put(b"b", b""), put(b"c")].into();
-        store.run(&KvOperation::Txn(vec![Block { then, ..Block::default() }].into()));
+        store.run(&txn(&[put(b"a"), Action::put(b"b", b""), put(b"c")]));
     }
     let mut after = 1;
     let mut skip = 0;
@@ -517,7 +512,7 @@ fn stream_has_the_same_events_for_every_size_of_its_pages() {
     let mut store = Solo::new();
     for round in 0..3 {
         let puts = [b"a1", b"b1", b"a2", b"a3"].map(|key| Action::put(key, [round; 150]));
-        store.run(&KvOperation::Txn(vec![always(&puts)].into()));
+        store.run(&txn(&puts));
         store.put("b2", "other");
     }
     let all_events = |max_bytes| {
@@ -561,14 +556,8 @@ fn stream_has_previous_values_only_of_the_requested_keys() {
 #[test]
 fn many_long_values_cannot_be_compared_at_once() {
     let mut store = Solo::new();
-    store.context.space = Space {
-        data: 256 << 20,
-        history: 64 << 20,
-        client: None,
-        party: u64::MAX,
-        uses_party_quota: false,
-        leases: LEASES,
-    };
+    store.context.space.data = 256 << 20;
+    store.context.space.history = 64 << 20;
     let mut value = "x".repeat(1 << 20);
     for key in 0..110 {
         assert!(matches!(store.put(&format!("{key}"), &value), KvResult::Done { .. }));
@@ -660,7 +649,7 @@ fn deletion_needs_read_access_unless_it_is_one_key_outside_a_transaction() {
     let reads = |operation: KvOperation| operation.touches().iter().any(|keys| !keys.is_written);
     let range = Delete { keys: KeyRange::prefix(b"a"), returns_previous: false };
     assert!(reads(KvOperation::Do(Action::Delete(range))));
-    assert!(reads(KvOperation::Txn(vec![always(&[Action::delete(b"a")])].into())));
+    assert!(reads(txn(&[Action::delete(b"a")])));
     assert!(!reads(KvOperation::delete(b"a")));
 }
 
@@ -760,6 +749,16 @@ proptest! {
     }
 }
 
+/// What the model needs to know of the limits.
+fn room_within(limits: &RequestLimits) -> Room {
+    Room {
+        data_bytes: limits.data_bytes,
+        party_bytes: limits.data_bytes * limits.party_percent / 100,
+        leases: limits.leases,
+        result_bytes: limits.result_bytes,
+    }
+}
+
 fn state() -> State {
     State::genesis(Arc::new(KeyValue), RequestLimits::default(), [CLIENT])
 }
@@ -844,14 +843,7 @@ fn quiet_stream_is_woken_before_its_history_is_deleted() {
 #[test]
 fn values_of_a_lease_are_limited() {
     let mut store = Solo::new();
-    store.context.space = Space {
-        data: 1 << 30,
-        history: 1 << 20,
-        client: None,
-        party: u64::MAX,
-        uses_party_quota: false,
-        leases: LEASES,
-    };
+    store.context.space.data = 1 << 30;
     store.run(&KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(9))));
     let mut write = |key: usize, bytes: usize, lease| {
         let key = key.to_string().as_str().into();
@@ -876,13 +868,7 @@ fn lease_of_limited_client_is_not_shared() {
     let mut solo = Solo::new();
     let grant = KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(9)));
     let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(7)));
-    let put = Put {
-        key: "k".into(),
-        value: Some("v".into()),
-        lease: Some(LeaseId(7)),
-        returns_previous: false,
-    };
-    let put = KvOperation::Do(Action::Put(put));
+    let put = attach(b"k", 1, LeaseId(7));
     for is_shared in [false, true] {
         solo.context.client = ClientId(8);
         solo.context.may_do_everything = is_shared;
@@ -958,7 +944,7 @@ fn limited_client_lists_only_its_own_leases() {
 fn model_does_not_read_a_later_revision_at_an_earlier_number() {
     let mut model = Model::new(1 << 20);
     model.execute(&KvOperation::put(b"a", b"1").to_bytes(), 0, 1);
-    let read = KvOperation::Txn(vec![always(&[all_at(2)])].into()).to_bytes();
+    let read = txn(&[all_at(2)]).to_bytes();
     assert_eq!(model.query(&read, 0), refused(KvRefusal::Future));
     assert_ne!(model.query(&read, 1), refused(KvRefusal::Future));
 }

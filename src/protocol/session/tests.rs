@@ -120,6 +120,12 @@ impl TestClient {
         TestClient::with_replicas(4)
     }
 
+    fn after_submitting(operations: &[&str]) -> TestClient {
+        let mut client = TestClient::new();
+        client.submit(operations);
+        client
+    }
+
     fn submit(&mut self, operations: &[&str]) -> Ticket {
         self.try_submit(operations).expect("within the limits")
     }
@@ -186,15 +192,7 @@ impl TestClient {
         let outgoing = self.outgoing();
         let requests = outgoing.into_iter().filter_map(|(to, message)| match message {
             ClientMessage::Request(request) => Some((to, request.body)),
-            ClientMessage::Read(..)
-            | ClientMessage::Session(_)
-            | ClientMessage::Receipt(..)
-            | ClientMessage::EpochProofs(_)
-            | ClientMessage::Ledger(..)
-            | ClientMessage::Marker(..)
-            | ClientMessage::Credit(_)
-            | ClientMessage::CancelWatch(_)
-            | ClientMessage::Confirm(_) => None,
+            _ => None,
         });
         requests.collect()
     }
@@ -213,6 +211,13 @@ fn executed(number: u64, seq: u64, operation: &str, result: &str) -> Reply {
 
 fn refused(number: u64, seq: u64, operation: &str, refusal: SessionRefusal) -> Reply {
     Reply { outcome: ReplyOutcome::Refused(refusal), ..executed(number, seq, operation, "") }
+}
+
+/// An answer to the first read.
+fn read_answer(operation: &str, result: Blob, changed: u64) -> ToClient {
+    let operation = Digest::of(operation.as_bytes());
+    let changed = Seq(changed);
+    ToClient::ReadAnswer { number: READ, epoch: Epoch::FIRST, operation, result, changed }
 }
 
 fn expired(number: u64) -> ToClient {

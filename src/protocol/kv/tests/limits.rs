@@ -1,7 +1,7 @@
 //! Compares the store with its model where operations reach a limit or a quota.
 
 use super::*;
-use crate::model::{Caller, Room};
+use crate::model::Caller;
 use quorate_core::name::Name;
 use quorate_state::{ClientRecord, Owner, Right, Rights};
 
@@ -48,12 +48,7 @@ proptest! {
         }
         let mut model = Model::new(limits.history_bytes);
         model.follow(&[], &clients, 0);
-        model.room = Room {
-            data_bytes: limits.data_bytes,
-            party_bytes: limits.data_bytes * limits.party_percent / 100,
-            leases: limits.leases,
-            result_bytes: limits.result_bytes,
-        };
+        model.room = room_within(&limits);
 
         let mut seq = 1;
         for number in 1..=60 {

@@ -3,7 +3,7 @@
 
 use super::policies::name;
 use super::*;
-use crate::model::{Caller, Room};
+use crate::model::Caller;
 use quorate_core::name::Name;
 use quorate_state::{ClientRecord, Owner, Policy, Protection, Rights};
 use std::collections::BTreeMap;
@@ -53,12 +53,7 @@ impl Run {
         let mut model = Model::new(limits.history_bytes);
         model.protocol_version = limits.protocol_version;
         model.parties = PARTIES.map(str::to_owned).into();
-        model.room = Room {
-            data_bytes: limits.data_bytes,
-            party_bytes: limits.data_bytes * limits.party_percent / 100,
-            leases: limits.leases,
-            result_bytes: limits.result_bytes,
-        };
+        model.room = room_within(&limits);
         model.follow(&[], &clients, 0);
         Run { state, model, limits, clients, at, consented: BTreeMap::new() }
     }

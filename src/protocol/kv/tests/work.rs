@@ -81,18 +81,8 @@ impl Shared {
     }
 }
 
-fn txn(actions: &[Action]) -> KvOperation {
-    KvOperation::Txn(vec![always(actions)].into())
-}
-
 fn grant(lease: LeaseId) -> KvOperation {
     KvOperation::Lease(LeaseOperation::Grant(lease, MIN_TTL))
-}
-
-fn attach(key: &[u8], value_bytes: usize, lease: LeaseId) -> KvOperation {
-    let key = key.into();
-    let value = Some(vec![7; value_bytes].into());
-    KvOperation::Do(Action::Put(Put { key, value, lease: Some(lease), returns_previous: false }))
 }
 
 /// Writes values of 1 MiB. Returns actions that write them again without containing them.
@@ -266,11 +256,7 @@ fn full_lease_expires_in_one_revision_that_can_be_watched_after_its_keys_were_de
 
     store.report_timers();
     assert_eq!((store.summary().revision, store.summary().leases), (before + 1, 0));
-    let answer = store.query(&watch_after(before));
-    let KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } = answer else {
-        panic!("{answer:?}")
-    };
-    assert_eq!(events.len(), attached);
+    assert_eq!(events_in(store.query(&watch_after(before))).len(), attached);
 }
 
 #[test]
@@ -402,10 +388,7 @@ fn idle_watch_catches_up_without_scanning_the_changes_of_other_keys() {
     let outcome = KvOutcome::Events { events: List::default(), through };
     assert_eq!(KvResult::from_bytes(&answer.result), Ok(KvResult::Done { revision: 0, outcome }));
     assert_eq!(store.query(&watch(after, through)).to_bytes(), answer.result);
-    let later = store.query(&watch(after, through + 1));
-    let KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } = later else {
-        panic!("{later:?}")
-    };
+    let events = events_in(store.query(&watch(after, through + 1)));
     assert_eq!(events.iter().map(|event| event.revision).collect::<Vec<_>>(), [through + 1]);
 }
 
@@ -516,10 +499,7 @@ fn client_with_all_rights_deletes_100_000_keys_that_can_still_be_counted_and_wat
     }
     assert!(counts.len() > 1 && counts.iter().sum::<u64>() == 100_000, "{counts:?}");
     let last = WatchQuery { keys: KeyRange::all(), after: before, until: 0, skip: 99_999 };
-    let result = store.query(&KvOperation::Watch(last));
-    assert!(
-        matches!(result, KvResult::Done { outcome: KvOutcome::Events { events, .. }, .. } if events.len() == 1)
-    );
+    assert_eq!(events_in(store.query(&KvOperation::Watch(last))).len(), 1);
 }
 
 #[test]

@@ -32,8 +32,7 @@ impl TestClient {
 /// K2
 #[test]
 fn each_replica_gets_one_copy_unless_it_is_lost() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     assert_eq!(client.copies(), [(0, 1)]);
     assert_eq!(client.wait_for_deadline(), Span(100));
     assert_eq!(client.copies(), [(1, 1), (2, 1), (3, 1)]);
@@ -107,11 +106,7 @@ fn read_waits_for_arriving_answers_but_not_long_for_one_replica() {
         let mut client = TestClient::with_defaults();
         client.read("get");
         client.wait(Span::seconds(1));
-        let epoch = Epoch::FIRST;
-        let operation = Digest::of(b"get");
-        let result = Blob::from("found");
-        let answer =
-            ToClient::ReadAnswer { number: READ, epoch, operation, result, changed: Seq(1) };
+        let answer = read_answer("get", "found".into(), 1);
         for by in 0..2 {
             assert_eq!(client.deliver(by, answer.clone()), Ok(()));
         }

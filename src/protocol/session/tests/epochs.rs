@@ -147,8 +147,7 @@ fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
 /// CL-13: the members of the previous epoch may all be behind.
 #[test]
 fn refusals_of_two_epochs_do_not_count_together() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     let refusal =
         |epoch| ToClient::Refused(Epoch(epoch), RequestNumber(1), SessionRefusal::Unlisted);
     assert_eq!(client.deliver(2, refusal(1)), Err(DropReason::OtherEpoch));
@@ -167,8 +166,7 @@ fn refusals_of_two_epochs_do_not_count_together() {
 #[test]
 fn receipts_of_two_epochs_do_not_count_together() {
     let (epochs, epoch_proofs) = chain(1);
-    let mut client = TestClient::new();
-    client.request_receipt();
+    let (mut client, _) = TestClient::with_executed_operation();
     for by in [0, 1] {
         assert_eq!(client.deliver(by, receipt(&epochs[0], by)), Ok(()));
     }
@@ -289,8 +287,7 @@ fn genesis_with(epoch_proofs: &[EpochProof]) -> Arc<quorate_message::VerifiedGen
 #[test]
 fn receipt_of_ended_epoch_says_so_and_is_refused_above_the_end() {
     let (epochs, epoch_proofs) = chain(1);
-    let mut client = TestClient::new();
-    client.request_receipt();
+    let (mut client, _) = TestClient::with_executed_operation();
     for by in [0, 1, 2] {
         assert_eq!(client.deliver(by, receipt(&epochs[0], by)), Ok(()));
     }

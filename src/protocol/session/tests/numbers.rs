@@ -129,8 +129,7 @@ fn too_many_untaken_outcomes_block_submissions() {
 
 #[test]
 fn outgoing_messages_above_limit_are_dropped() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     for _ in 0..2 * MAX_OUTGOING {
         client.now = client.now.plus(SETTINGS.max_retry_interval);
         client.session.on_tick(client.now);
@@ -141,8 +140,7 @@ fn outgoing_messages_above_limit_are_dropped() {
 /// A late copy of the request is refused because the session has acknowledged its numbers since.
 #[test]
 fn ignores_expiry_of_answered_numbers() {
-    let mut client = TestClient::new();
-    client.submit(&["a", "b"]);
+    let mut client = TestClient::after_submitting(&["a", "b"]);
     client.deliver_replies(0..3, &executed(1, 1, "a", ""));
     for replica in 0..4 {
         assert_eq!(client.deliver(replica, expired(1)), Err(DropReason::Acknowledged));

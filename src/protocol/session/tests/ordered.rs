@@ -16,8 +16,7 @@ fn accepts_result_of_weak_quorum_and_not_of_fewer() {
 
 #[test]
 fn replies_with_different_views_match() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     for view in 0..2 {
         let reply = Reply { view: View(view), ..executed(1, 9, "a", "fine") };
         client.deliver_replies([u16::try_from(view).expect("small")], &reply);
@@ -36,8 +35,7 @@ fn replies_with_any_other_difference_do_not_match() {
         refused(1, 9, "a", NO_ROOM),
     ];
     for other in others {
-        let mut client = TestClient::new();
-        client.submit(&["a"]);
+        let mut client = TestClient::after_submitting(&["a"]);
         client.deliver_replies([0], &good);
         client.deliver_replies([2], &other);
         assert_eq!(client.outcomes(), [], "{other:?}");
@@ -62,8 +60,7 @@ fn rejects_result_of_colluding_faulty_replicas() {
 /// K1
 #[test]
 fn repeated_reply_counts_once() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     let reply = executed(1, 9, "a", "fine");
     client.deliver_replies([1], &reply);
     assert_eq!(client.deliver(1, ToClient::Reply(reply)), Err(DropReason::Duplicate));
@@ -73,8 +70,7 @@ fn repeated_reply_counts_once() {
 /// K1
 #[test]
 fn changed_reply_replaces_earlier_one() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     client.deliver_replies([0], &executed(1, 9, "a", "fine"));
     client.deliver_replies([0], &executed(1, 9, "a", "another"));
     client.deliver_replies([2], &executed(1, 9, "a", "fine"));
@@ -85,8 +81,7 @@ fn changed_reply_replaces_earlier_one() {
 
 #[test]
 fn rejects_unrequested_and_oversized_replies() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     let reply = executed(1, 9, "a", "fine");
     let of_other_client = Reply { client: ClientId(1), ..reply.clone() };
     assert_eq!(client.deliver(0, ToClient::Reply(of_other_client)), Err(DropReason::NotFromAuthor));
@@ -101,8 +96,7 @@ fn rejects_unrequested_and_oversized_replies() {
 
 #[test]
 fn answered_request_has_no_timer() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
     assert_eq!(client.session.next_deadline(), None);
 }
@@ -137,8 +131,7 @@ fn next_request_acknowledges_numbers_below_lowest_open_one() {
 
 #[test]
 fn request_has_valid_signature() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     let verifier =
         quorate_message::Verifier::new(genesis(4).checked().expect("a valid genesis"), Ed25519);
     let (_, message) = client.outgoing().remove(0);
@@ -184,8 +177,7 @@ fn abandoned_request_is_acknowledged_and_not_reported() {
 /// CL-2, K2
 #[test]
 fn rejects_replies_to_other_processes_sessions_and_keys() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     let key = client_key().public();
     let other_key = replica_key(0).public();
     let others = [
@@ -202,8 +194,7 @@ fn rejects_replies_to_other_processes_sessions_and_keys() {
 /// A new number could execute the operation twice, because the old signed request still exists.
 #[test]
 fn operation_refused_for_lack_of_room_is_signed_again_under_same_number() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     let ticket = client.submit(&["b", "c"]);
     client.requests();
     client.deliver_replies(0..3, &executed(2, 5, "b", "second"));
@@ -223,8 +214,7 @@ fn operation_refused_for_lack_of_room_is_signed_again_under_same_number() {
 /// K9
 #[test]
 fn unknown_outcome_reports_lack_of_room() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     client.deliver_replies(0..3, &refused(1, 5, "a", NO_ROOM));
     client.wait(SETTINGS.timeout);
     assert_eq!(client.only_outcome().1, TicketOutcome::Unknown { declined: Some(NO_ROOM) });
@@ -233,8 +223,7 @@ fn unknown_outcome_reports_lack_of_room() {
 /// The refusal of a repeated request may arrive before the reply to the first one.
 #[test]
 fn later_refusal_does_not_replace_execution() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     for replica in 0..2 {
         client.deliver_replies([replica], &executed(1, 5, "a", "fine"));
         if replica == 0 {
@@ -248,8 +237,7 @@ fn later_refusal_does_not_replace_execution() {
 /// K7
 #[test]
 fn refusal_to_queue_ends_wait_only_from_quorum() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), SessionRefusal::Unlisted);
     for replica in 0..2 {
         assert_eq!(client.deliver(replica, refusal.clone()), Ok(()));
@@ -265,8 +253,7 @@ fn refusal_to_queue_ends_wait_only_from_quorum() {
 
 #[test]
 fn reply_cancels_earlier_refusal_to_queue() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     let refusal = ToClient::Refused(Epoch::FIRST, RequestNumber(1), SessionRefusal::Unlisted);
     let _ = client.deliver(0, refusal.clone());
     client.deliver_replies([0], &executed(1, 9, "a", "fine"));
@@ -289,8 +276,7 @@ fn rejects_refusal_of_unsent_number() {
 
 #[test]
 fn requests_go_to_new_primary_after_view_change() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     for replica in 0..3 {
         let reply = Reply { view: View(6), ..executed(1, 9, "a", "fine") };
         client.deliver_replies([replica], &reply);
@@ -303,8 +289,7 @@ fn requests_go_to_new_primary_after_view_change() {
 /// K1
 #[test]
 fn faulty_replica_cannot_change_the_guessed_primary() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     for view in [1, 6, u64::MAX] {
         let reply = Reply { view: View(view), ..executed(1, view, "a", "fine") };
         client.deliver_replies([3], &reply);

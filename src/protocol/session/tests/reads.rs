@@ -3,13 +3,7 @@
 use super::*;
 
 fn answer(result: &str, changed: u64) -> ToClient {
-    ToClient::ReadAnswer {
-        number: READ,
-        epoch: Epoch::FIRST,
-        operation: Digest::of(b"get"),
-        result: result.into(),
-        changed: Seq(changed),
-    }
+    read_answer("get", result.into(), changed)
 }
 
 /// Takes the outgoing messages. Returns whether the read was among them as an is_ordered request.
@@ -120,13 +114,7 @@ fn separate_answers_must_be_small() {
 fn rejects_wrong_or_oversized_read_answers() {
     let mut client = TestClient::new();
     client.read("get");
-    let other = ToClient::ReadAnswer {
-        number: READ,
-        epoch: Epoch::FIRST,
-        operation: Digest::of(b"other"),
-        result: "x".into(),
-        changed: Seq(7),
-    };
+    let other = read_answer("other", "x".into(), 7);
     assert_eq!(client.deliver(0, other), Err(DropReason::WrongDigest));
     assert_eq!(client.deliver(0, answer(&"x".repeat(257), 7)), Err(DropReason::TooLarge));
     assert_eq!(

@@ -113,9 +113,7 @@ fn receipt_with_another_time_or_name_does_not_count() {
         message::ReceiptBody { time: Timestamp(0), ..truth },
         message::ReceiptBody { names, ..truth },
     ] {
-        let mut client = TestClient::new();
-        client.submit_with_receipts(&["a"]);
-        client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
+        let (mut client, _) = TestClient::with_executed_operation();
         assert_eq!(client.deliver_receipt(lie), Ok(()));
         for by in 1..4 {
             assert_eq!(client.outcomes(), []);
@@ -267,9 +265,7 @@ fn outcome_after_deadline_has_no_receipts() {
 /// CL-12, CL-13
 #[test]
 fn expiry_ends_the_wait_for_receipts() {
-    let mut client = TestClient::new();
-    let ticket = client.submit_with_receipts(&["a"]);
-    client.deliver_replies(0..3, &executed(1, 9, "a", "fine"));
+    let (mut client, ticket) = TestClient::with_executed_operation();
     assert_eq!(client.deliver(0, expired(1)), Ok(()));
     assert_eq!(client.outcomes(), []);
     assert_eq!(client.deliver(1, expired(1)), Ok(()));
@@ -297,8 +293,7 @@ fn abandoned_bundle_no_longer_waits_for_receipts() {
 /// Receipts refer to one request with all operations.
 #[test]
 fn bundle_with_receipts_is_signed_again_whole() {
-    let mut client = TestClient::new();
-    client.submit(&["a"]);
+    let mut client = TestClient::after_submitting(&["a"]);
     client.submit_with_receipts(&["b", "c"]);
     client.deliver_replies(0..3, &executed(2, 9, "b", "fine"));
     client.deliver_replies(0..3, &refused(3, 9, "c", NO_ROOM));

@@ -24,8 +24,7 @@ fn quorum_of_tentative_replies_is_a_result() {
 
 #[test]
 fn tentative_replies_of_different_views_do_not_count_together() {
-    let mut client = TestClient::new();
-    client.submit(&["put"]);
+    let mut client = TestClient::after_submitting(&["put"]);
     deliver_all(&mut client, &[0, 1], &tentative(0, "ok"));
     deliver_all(&mut client, &[2, 3], &tentative(1, "ok"));
     assert_eq!(client.outcomes(), []);
@@ -35,8 +34,7 @@ fn tentative_replies_of_different_views_do_not_count_together() {
 
 #[test]
 fn tentative_replies_of_another_epoch_do_not_count() {
-    let mut client = TestClient::new();
-    client.submit(&["put"]);
+    let mut client = TestClient::after_submitting(&["put"]);
     let later = ToClient::Tentative(executed(1, 5, "put", "ok"), Epoch(1));
     deliver_all(&mut client, &[0, 1, 2, 3], &later);
     assert_eq!(client.outcomes(), []);
@@ -45,8 +43,7 @@ fn tentative_replies_of_another_epoch_do_not_count() {
 /// Only two replicas are distant enough to send tentative replies.
 #[test]
 fn final_replies_count_apart_from_tentative_ones() {
-    let mut client = TestClient::new();
-    client.submit(&["put"]);
+    let mut client = TestClient::after_submitting(&["put"]);
     deliver_all(&mut client, &[0, 1], &tentative(0, "ok"));
     client.deliver_replies([0], &executed(1, 5, "put", "ok"));
     assert_eq!(client.outcomes(), []);
@@ -57,8 +54,7 @@ fn final_replies_count_apart_from_tentative_ones() {
 /// Replica 0 has committed a batch that a view change then replaced.
 #[test]
 fn only_final_replies_can_be_wrong_answers() {
-    let mut client = TestClient::new();
-    client.submit(&["put"]);
+    let mut client = TestClient::after_submitting(&["put"]);
     deliver_all(&mut client, &[0], &tentative(0, "replaced"));
     client.deliver_replies([1], &executed(1, 5, "put", "an early lie"));
     deliver_all(&mut client, &[1, 2, 3], &tentative(1, "ok"));

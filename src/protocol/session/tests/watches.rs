@@ -315,11 +315,7 @@ fn check(client: &mut TestClient, revisions: &[u64]) {
 
 fn respond(client: &mut TestClient, by: u16, revision: u64) {
     let result = KvResult::Done { revision, outcome: KvOutcome::Revision }.to_bytes().into();
-    let epoch = Epoch::FIRST;
-    let operation = Digest::of(b"check");
-    let changed = Seq(0);
-    let response = ToClient::ReadAnswer { number: READ, epoch, operation, result, changed };
-    assert_eq!(client.deliver(by, response), Ok(()));
+    assert_eq!(client.deliver(by, read_answer("check", result, 0)), Ok(()));
 }
 
 fn checked_revision(client: &mut TestClient) -> Option<u64> {

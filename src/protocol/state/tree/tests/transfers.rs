@@ -10,10 +10,15 @@ const LIMIT: usize = 64 << 20;
 
 /// Downloads all missing parts from the source.
 pub(super) fn fetch(mut download: TreeDownload, source: &Tree, max_bytes: usize) -> Tree {
-    while !download.is_complete() {
-        fetch_some(&mut download, source, max_bytes, usize::MAX);
-    }
+    fetch_all(&mut download, source, max_bytes, usize::MAX);
     download.finish().expect("nothing is missing")
+}
+
+/// Downloads subtrees, at most `limit` at a time, until none is missing.
+fn fetch_all(download: &mut TreeDownload, source: &Tree, max_bytes: usize, limit: usize) {
+    while !download.is_complete() {
+        fetch_some(download, source, max_bytes, limit);
+    }
 }
 
 /// Downloads the first missing subtrees, at most `limit`.
@@ -284,9 +289,7 @@ fn empty_tree_is_downloaded() {
 fn download_without_local_data_needs_few_parts() {
     let target = grown(5_000);
     let mut download = TreeDownload::new(target.digest(), Tree::new());
-    while !download.is_complete() {
-        fetch_some(&mut download, &target, 64 << 10, 1);
-    }
+    fetch_all(&mut download, &target, 64 << 10, 1);
     let progress = download.progress();
     let min_parts = progress.bytes / (64 << 10);
     assert!(progress.parts <= 6 * min_parts, "{} parts for {min_parts} full ones", progress.parts);
@@ -303,9 +306,7 @@ fn download_from_earlier_state_transfers_only_changes() {
     }
     target.remove(&Digest::of(&7u64.to_le_bytes()).0[..16], Seq(2));
     let mut download = TreeDownload::new(target.digest(), base.clone());
-    while !download.is_complete() {
-        fetch_some(&mut download, &target, 256 << 10, usize::MAX);
-    }
+    fetch_all(&mut download, &target, 256 << 10, usize::MAX);
     let progress = download.progress();
     assert!(progress.parts <= 6 * 5, "{} parts", progress.parts);
     assert!(progress.bytes <= 6 * 5 * 4096, "{} bytes", progress.bytes);
@@ -328,9 +329,7 @@ fn many_changes_need_few_parts() {
         target.remove(&key(1 + number)[..16], Seq(2));
     }
     let parts = |mut download: TreeDownload| {
-        while !download.is_complete() {
-            fetch_some(&mut download, &target, 64 << 10, usize::MAX);
-        }
+        fetch_all(&mut download, &target, 64 << 10, usize::MAX);
         let progress = download.progress();
         assert_same(&download.finish().expect("the download is complete"), &target);
         (progress.parts, progress.bytes)
@@ -353,9 +352,7 @@ fn wrong_assumption_about_local_tree_is_detected_early() {
     }
     target.put(&key(7)[..16], Blob::from("new"), Seq(2));
     let parts = |mut download: TreeDownload| {
-        while !download.is_complete() {
-            fetch_some(&mut download, &target, 64 << 10, usize::MAX);
-        }
+        fetch_all(&mut download, &target, 64 << 10, usize::MAX);
         download.progress().parts
     };
     let compared = parts(TreeDownload::new(target.digest(), wrong.clone()));
@@ -387,9 +384,7 @@ fn download_from_earlier_state_survives_change_of_target() {
 }
 
 fn fetched_bytes(mut download: TreeDownload, target: &Tree) -> u64 {
-    while !download.is_complete() {
-        fetch_some(&mut download, target, 16 << 10, 1);
-    }
+    fetch_all(&mut download, target, 16 << 10, 1);
     let bytes = download.progress().bytes;
     assert_same(&download.finish().expect("the download is complete"), target);
     bytes
@@ -406,9 +401,7 @@ fn downloaded_data_is_reused_for_new_target() {
     }
     let before = download.progress();
     let mut download = download.retarget(newer.digest(), &Cuts::default());
-    while !download.is_complete() {
-        fetch_some(&mut download, &newer, 16 << 10, 1);
-    }
+    fetch_all(&mut download, &newer, 16 << 10, 1);
     let after = download.progress();
     let whole = wire::encode(&newer.part(&Path::root(), usize::MAX).expect("all")).len() as u64;
     let extra = after.bytes - whole;
@@ -424,9 +417,7 @@ fn complete_download_can_continue_with_new_target() {
     let mut download =
         TreeDownload::new(older.digest(), older.clone()).retarget(newer.digest(), &Cuts::default());
     assert!(!download.is_complete());
-    while !download.is_complete() {
-        fetch_some(&mut download, &newer, 64 << 10, 1);
-    }
+    fetch_all(&mut download, &newer, 64 << 10, 1);
     assert!(download.progress().parts <= 4);
 }
 
