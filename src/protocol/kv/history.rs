@@ -20,7 +20,7 @@
 use super::evaluate::Changes;
 use super::operation::Event;
 use super::policy::Authority;
-use super::records::{KeyRecord, SUMMARY, StoreSummary};
+use super::records::{KeyRecord, SUMMARY, StoreSummary, load};
 use super::{capacity, lease, usage};
 use bincode::{Decode, Encode};
 use quorate_core::Frozen;
@@ -60,10 +60,7 @@ struct WatchWakeups {
 
 impl WatchWakeups {
     fn of(snapshot: &RawSnapshot<'_>) -> WatchWakeups {
-        snapshot
-            .get(&[MARKS])
-            .and_then(|value| wire::decode(&value.read(), 16).ok())
-            .unwrap_or_default()
+        load(snapshot, &[MARKS]).unwrap_or_default()
     }
 }
 

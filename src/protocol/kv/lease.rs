@@ -8,7 +8,7 @@
 //! A lease is an agreed timer with the same number.
 
 use super::operation::{KvOutcome, KvRefusal, LeaseOperation};
-use super::records::{KeyRecord, StoreSummary};
+use super::records::{KeyRecord, StoreSummary, load};
 use super::usage::{self, LEASE_BYTES, Usage};
 use crate::LeaseId;
 use crate::limits::{LIMITED_LEASES, LIMITED_TTL, LimitError, MAX_TTL};
@@ -90,8 +90,7 @@ pub(super) fn weight(key: &[u8], record: &KeyRecord<'_>) -> i64 {
 }
 
 fn find(snapshot: &RawSnapshot<'_>, lease: LeaseId) -> Option<Lease> {
-    let value = snapshot.get(&key_in(LEASES, &[&lease.0.to_be_bytes()]))?;
-    wire::decode(&value.read(), wire::MAX_BYTES).ok()
+    load(snapshot, &key_in(LEASES, &[&lease.0.to_be_bytes()]))
 }
 
 fn store(data: &mut RawData<'_>, lease: LeaseId, record: &Lease) {

@@ -5,11 +5,16 @@ use crate::LeaseId;
 use bincode::{Decode, Encode};
 use quorate_core::Frozen;
 use quorate_core::types::ClientId;
-use quorate_core::wire::{self, Blob};
+use quorate_core::wire::{self, Blob, Wire};
 use quorate_state::data::{RawSnapshot, StoredValue};
 use quorate_state::tree::TreeValue;
 
 pub(super) const SUMMARY: Frozen<u8> = 0x00;
+
+/// Reads and decodes the entry with this key.
+pub(super) fn load<T: Wire>(snapshot: &RawSnapshot<'_>, key: &[u8]) -> Option<T> {
+    wire::decode(&snapshot.get(key)?.read(), wire::MAX_BYTES).ok()
+}
 
 /// The state of the whole store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -31,10 +36,7 @@ pub struct StoreSummary {
 impl StoreSummary {
     /// Reads the summary.
     pub fn of(snapshot: &RawSnapshot<'_>) -> StoreSummary {
-        let summary = snapshot
-            .get(&[SUMMARY])
-            .and_then(|value| wire::decode(&value.read(), wire::MAX_BYTES).ok());
-        summary.unwrap_or(StoreSummary {
+        load(snapshot, &[SUMMARY]).unwrap_or(StoreSummary {
             revision: 1,
             first: 0,
             data_bytes: 0,

@@ -6,6 +6,7 @@
 //! | `0c owner` | the bytes of all clients whose usage names this owner, and of its permanent entries |
 
 use super::operation::{KvOutcome, KvRefusal};
+use super::records::load;
 use bincode::{Decode, Encode};
 use quorate_core::Frozen;
 use quorate_core::types::ClientId;
@@ -36,10 +37,7 @@ pub(super) struct Usage {
 
 impl Usage {
     pub(super) fn of(snapshot: &RawSnapshot<'_>, client: ClientId) -> Usage {
-        snapshot
-            .get(&client_key(client))
-            .and_then(|value| wire::decode(&value.read(), MAX_BYTES).ok())
-            .unwrap_or_default()
+        load(snapshot, &client_key(client)).unwrap_or_default()
     }
 
     fn total(&self) -> u64 {
@@ -62,10 +60,7 @@ fn party_key(owner: &Owner) -> Vec<u8> {
 }
 
 pub(super) fn party_bytes(snapshot: &RawSnapshot<'_>, owner: &Owner) -> u64 {
-    snapshot
-        .get(&party_key(owner))
-        .and_then(|value| wire::decode(&value.read(), 8).ok())
-        .unwrap_or(0)
+    load(snapshot, &party_key(owner)).unwrap_or(0)
 }
 
 /// Requires that the client of an operation stays within its own quota, and within that of its

@@ -7,6 +7,7 @@
 //! | `0b` | the last number |
 
 use super::{ChangeRequest, Edit};
+use crate::records::load;
 use bincode::{Decode, Encode};
 use quorate_core::Frozen;
 use quorate_core::types::Digest;
@@ -69,14 +70,13 @@ pub(super) fn headers_after<'v>(
 }
 
 pub(super) fn edits(snapshot: &RawSnapshot<'_>, number: u64) -> Option<List<Edit>> {
-    let edits: List<Edit> =
-        wire::decode(&snapshot.get(&key_of(EDITS, number))?.read(), MAX_BYTES).ok()?;
+    let edits: List<Edit> = load(snapshot, &key_of(EDITS, number))?;
     snapshot.count(ITEM.times(edits.len() as u64));
     Some(edits)
 }
 
 pub(super) fn last_number(snapshot: &RawSnapshot<'_>) -> u64 {
-    snapshot.get(&[LAST_NUMBER]).and_then(|value| wire::decode(&value.read(), 8).ok()).unwrap_or(0)
+    load(snapshot, &[LAST_NUMBER]).unwrap_or(0)
 }
 
 /// Stores the edits of a new request, and uses up its number.

@@ -10,6 +10,7 @@
 
 use super::{ChangeRequest, Edit};
 use crate::evaluate::Changes;
+use crate::records::load;
 use crate::{KvRefusal, RecordedValue, StoreSummary, history, usage};
 use bincode::{Decode, Encode};
 use quorate_core::Frozen;
@@ -86,8 +87,7 @@ fn party_key(party: &Name) -> Vec<u8> {
 }
 
 fn bytes_of_party(snapshot: &RawSnapshot<'_>, party: &Name) -> u64 {
-    let stored = snapshot.get(&party_key(party));
-    stored.and_then(|value| wire::decode(&value.read(), 8).ok()).unwrap_or(0)
+    load(snapshot, &party_key(party)).unwrap_or(0)
 }
 
 /// The entries of a request that is about to be executed.
