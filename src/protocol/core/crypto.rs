@@ -57,16 +57,8 @@ impl std::str::FromStr for PublicKey {
 
     /// Parses 64 hexadecimal digits. Does not validate the key; see [`PublicKey::listed`].
     fn from_str(text: &str) -> Result<PublicKey, NotHex> {
-        let digits: Option<Vec<u8>> = text
-            .chars()
-            .map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok()))
-            .collect();
-        let digits = digits.filter(|digits| digits.len() == 64).ok_or(NotHex)?;
-        let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            *byte = pair[0] << 4 | pair[1];
-        }
-        Ok(PublicKey(bytes))
+        let bytes = unhex(text).ok_or(NotHex)?;
+        bytes.try_into().map(PublicKey).map_err(|_| NotHex)
     }
 }
 
@@ -141,9 +133,7 @@ impl std::str::FromStr for ClusterId {
     type Err = ClusterIdError;
 
     fn from_str(text: &str) -> Result<ClusterId, ClusterIdError> {
-        let bytes = unhex(text).ok_or(ClusterIdError)?;
-        let digest = bytes.try_into().map_err(|_| ClusterIdError)?;
-        Ok(ClusterId(Digest(digest)))
+        text.parse().map(ClusterId).map_err(|_| ClusterIdError)
     }
 }
 

@@ -8,7 +8,6 @@
 //! same error.
 
 use crate::wire::{self, Malformed, Wire};
-use std::fmt;
 use std::ops::RangeInclusive;
 
 /// The protocol version that has last changed the formats of files. Headers name it, also in a
@@ -38,7 +37,12 @@ pub enum Format {
 }
 
 /// A file has a protocol version that this binary does not read. The file may be valid.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "this {} has protocol version {found}, but this binary cannot read it: another release wrote \
+     it. Use that release",
+    format.name()
+)]
 pub struct VersionError {
     pub format: Format,
     pub found: u16,
@@ -115,20 +119,6 @@ impl Format {
         matches!(self, Proposal | ClientRequest | MemberRequest | AdminRequest)
     }
 }
-
-impl fmt::Display for VersionError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.format.name();
-        let found = self.found;
-        write!(
-            out,
-            "this {name} has protocol version {found}, but this binary cannot read it: another \
-             release wrote it. Use that release"
-        )
-    }
-}
-
-impl std::error::Error for VersionError {}
 
 #[cfg(test)]
 mod tests {

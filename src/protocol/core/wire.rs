@@ -157,7 +157,7 @@ fn claimed_length<D: Decoder>(decoder: &mut D) -> Result<usize, DecodeError> {
 }
 
 /// A list that is allocated as its elements are decoded, not ahead by its claimed length.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode)]
 pub struct List<T>(pub Vec<T>);
 
 impl<T> Default for List<T> {
@@ -204,13 +204,6 @@ impl<T> IntoIterator for List<T> {
 impl<T: fmt::Debug> fmt::Debug for List<T> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(out)
-    }
-}
-
-impl<T: Encode> Encode for List<T> {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        (self.0.len() as u64).encode(encoder)?;
-        self.0.iter().try_for_each(|item| item.encode(encoder))
     }
 }
 

@@ -6,7 +6,7 @@ use quorate_core::Frozen;
 pub use quorate_pbft::NULL;
 use quorate_pbft::Signed;
 
-use bincode::de::{BorrowDecode, BorrowDecoder, Decoder};
+use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
@@ -225,10 +225,4 @@ impl<C> Decode<C> for Batch {
     }
 }
 
-impl<'de, C> BorrowDecode<'de, C> for Batch {
-    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(
-        decoder: &mut D,
-    ) -> Result<Self, DecodeError> {
-        Batch::decode(decoder)
-    }
-}
+bincode::impl_borrow_decode!(Batch);

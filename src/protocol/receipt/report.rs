@@ -20,7 +20,7 @@ use std::fmt;
 const QUOTED_WIDTH: usize = 48;
 
 /// What a file proves, and what a reader must not conclude from it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Report {
     /// The kind of file.
     kind: &'static str,
@@ -29,6 +29,7 @@ pub struct Report {
     proven: Fields,
     not_proven: Fields,
     /// Whether the text has `proven` only on request.
+    #[serde(skip)]
     is_brief: bool,
 }
 
@@ -255,17 +256,6 @@ impl fmt::Display for Report {
             lines.extend(indented(fields.lines()));
         }
         writeln!(out, "{}", lines.join("\n"))
-    }
-}
-
-impl Serialize for Report {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut object = serializer.serialize_map(None)?;
-        object.serialize_entry("kind", self.kind)?;
-        object.serialize_entry("verdict", &self.verdict)?;
-        object.serialize_entry("proven", &self.proven)?;
-        object.serialize_entry("not_proven", &self.not_proven)?;
-        object.end()
     }
 }
 

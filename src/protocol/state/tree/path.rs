@@ -201,7 +201,7 @@ fn unequal(one: Step, other: Step) -> Option<Ordering> {
 
 impl Encode for Prefix {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        encode_bytes(&self.0, encoder)
+        self.nibbles().encode(encoder)
     }
 }
 
@@ -220,17 +220,11 @@ impl<C> Decode<C> for Prefix {
 
 bincode::impl_borrow_decode!(Prefix);
 
-fn encode_bytes<E: Encoder>(bytes: &[u8], encoder: &mut E) -> Result<(), EncodeError> {
-    use bincode::enc::write::Writer;
-    (bytes.len() as u64).encode(encoder)?;
-    encoder.writer().write(bytes)
-}
-
 /// The path from the root to a node: steps and skipped prefixes.
 ///
 /// It stands for the region of all keys that begin with it. Paths sort like the keys in their
 /// regions.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, bincode::Encode)]
 pub struct Path(Vec<u8>);
 
 impl Path {
@@ -342,12 +336,6 @@ impl fmt::Debug for Path {
             Some(nibble) => write!(out, "{nibble:x}"),
             None => write!(out, "."),
         })
-    }
-}
-
-impl Encode for Path {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        encode_bytes(&self.0, encoder)
     }
 }
 
