@@ -22,58 +22,26 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct RejectLabels {
-    from: String,
-    kind: &'static str,
-    cause: &'static str,
+/// Declares sets of labels. A field's name is the label's name.
+macro_rules! labels {
+    ($($name:ident $fields:tt)*) => {$(
+        #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+        struct $name $fields
+    )*};
 }
 
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct CauseLabel {
-    cause: &'static str,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct PeerLabel {
-    peer: u64,
-    name: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct AccusedLabel {
-    accused: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct ProposalLabel {
-    proposal: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct FromLabel {
-    from: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct WaitLabels {
-    primary: u64,
-    party: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct ToLabel {
-    to: &'static str,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct NameLabel {
-    name: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct VersionLabel {
-    version: &'static str,
+labels! {
+    RejectLabels { from: String, kind: &'static str, cause: &'static str }
+    CauseLabel { cause: &'static str }
+    PeerLabel { peer: u64, name: String }
+    AccusedLabel { accused: String }
+    ProposalLabel { proposal: String }
+    FromLabel { from: String }
+    WaitLabels { primary: u64, party: String }
+    ToLabel { to: &'static str }
+    NameLabel { name: String }
+    VersionLabel { version: &'static str }
+    PhaseLabel { phase: &'static str }
 }
 
 /// The phases of a batch at one replica.
@@ -87,11 +55,6 @@ pub(super) enum Phase {
     Execute,
     /// From the pre-prepare to the end of the execution.
     Total,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
-struct PhaseLabel {
-    phase: &'static str,
 }
 
 impl Phase {
