@@ -53,7 +53,7 @@ pub(super) fn key_value(item: Item) -> KeyValue {
     }
 }
 
-/// The range of a request, without a revision.
+/// The range of a request.
 pub(super) fn range(request: &pb::RangeRequest) -> Result<Range, Status> {
     let highest = |revision: i64| if revision <= 0 { u64::MAX } else { unsigned(revision) };
     let filter = Filter {
@@ -77,7 +77,7 @@ pub(super) fn range(request: &pb::RangeRequest) -> Result<Range, Status> {
     };
     Ok(Range {
         keys: keys(&request.key, &request.range_end)?,
-        revision: 0,
+        revision: unsigned(request.revision),
         limit: u32::try_from(request.limit.max(0)).unwrap_or(u32::MAX),
         content,
         counts_all: true,
@@ -180,10 +180,7 @@ fn actions(operations: &[pb::RequestOp], blocks: &mut Vec<Block>) -> Result<Vec<
     let mut actions = Vec::with_capacity(operations.len());
     for operation in operations {
         actions.push(match &operation.request {
-            Some(Request::RequestRange(request)) => {
-                let revision = unsigned(request.revision);
-                Action::Range(Range { revision, ..range(request)? })
-            }
+            Some(Request::RequestRange(request)) => Action::Range(range(request)?),
             Some(Request::RequestPut(request)) => Action::Put(put(request)?),
             Some(Request::RequestDeleteRange(request)) => Action::Delete(delete(request)?),
             Some(Request::RequestTxn(request)) => Action::Nested(add_block(request, blocks)?),
@@ -191,6 +188,28 @@ fn actions(operations: &[pb::RequestOp], blocks: &mut Vec<Block>) -> Result<Vec<
         });
     }
     Ok(actions)
+}
+
+/// The response to a put, a deletion or a read of a range. Other outcomes have none.
+pub(super) fn response(outcome: KvOutcome, header: Option<pb::ResponseHeader>) -> Option<Response> {
+    Some(match outcome {
+        KvOutcome::Put { previous } => {
+            let prev_kv = previous.map(key_value);
+            Response::ResponsePut(pb::PutResponse { header, prev_kv })
+        }
+        KvOutcome::Deleted { count, previous } => {
+            let prev_kvs = previous.into_iter().map(key_value).collect();
+            let deleted = signed(count);
+            Response::ResponseDeleteRange(pb::DeleteRangeResponse { header, deleted, prev_kvs })
+        }
+        KvOutcome::Range { items, count, next } => {
+            let kvs = items.into_iter().map(key_value).collect();
+            let more = next.is_some();
+            let count = signed(count);
+            Response::ResponseRange(pb::RangeResponse { header, kvs, more, count })
+        }
+        _ => return None,
+    })
 }
 
 /// Builds the responses to the operations of a transaction. A response has the old revision in its
@@ -241,23 +260,8 @@ impl Responses {
                             ..response
                         })
                     }
-                    KvOutcome::Put { previous } => {
-                        let prev_kv = previous.map(key_value);
-                        Response::ResponsePut(pb::PutResponse { header, prev_kv })
-                    }
-                    KvOutcome::Deleted { count, previous } => {
-                        let prev_kvs = previous.into_iter().map(key_value).collect();
-                        let deleted = signed(count);
-                        let response = pb::DeleteRangeResponse { header, deleted, prev_kvs };
-                        Response::ResponseDeleteRange(response)
-                    }
-                    KvOutcome::Range { items, count, next } => {
-                        let kvs = items.into_iter().map(key_value).collect();
-                        let more = next.is_some();
-                        let count = signed(count);
-                        Response::ResponseRange(pb::RangeResponse { header, kvs, more, count })
-                    }
-                    _ => return Err(Status::internal("the result has an unexpected part")),
+                    outcome => response(outcome, header)
+                        .ok_or_else(|| Status::internal("the result has an unexpected part"))?,
                 };
                 Ok(pb::ResponseOp { response: Some(response) })
             })

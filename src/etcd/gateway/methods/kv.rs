@@ -4,7 +4,7 @@ use super::{AnswerStream, Answers, stream};
 use crate::Gateway;
 use crate::api::etcdserverpb as pb;
 use crate::api::etcdserverpb::kv_server::Kv;
-use crate::convert::{self, signed, unsigned};
+use crate::convert::{self, signed};
 use crate::errors::{self, unexpected};
 use crate::server::outage::Effect;
 use crate::state_machine::{Answer, Call, RangeAnswer, ReadKind};
@@ -15,10 +15,6 @@ use tonic::{Request, Response, Status};
 /// Parts of a range that wait for the client.
 const MAX_PARTS: usize = 2;
 
-fn range_of(request: &pb::RangeRequest) -> Result<Range, Status> {
-    Ok(Range { revision: unsigned(request.revision), ..convert::range(request)? })
-}
-
 impl Gateway {
     /// Reads keys.
     pub(super) async fn read(
@@ -27,7 +23,7 @@ impl Gateway {
     ) -> Result<pb::RangeResponse, Status> {
         let kind =
             if request.serializable { ReadKind::Serializable } else { ReadKind::Linearizable };
-        self.read_range(range_of(request)?, kind).await
+        self.read_range(convert::range(request)?, kind).await
     }
 
     /// Reads keys from the replicas, as if this revision were the latest.
@@ -122,7 +118,7 @@ impl Kv for Gateway {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let range = range_of(request.get_ref())?;
+        let range = convert::range(request.get_ref())?;
         Ok(stream(MAX_PARTS, |answers| self.clone().send_parts(range, answers)))
     }
 

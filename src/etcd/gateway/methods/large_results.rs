@@ -82,9 +82,7 @@ impl Replay<'_> {
             (Request::RequestRange(request), Response::ResponseRange(response))
                 if !request.count_only =>
             {
-                let revision = u64::try_from(request.revision).unwrap_or(0);
-                (response.kvs, response.more) =
-                    self.read(&Range { revision, ..convert::range(request)? }).await?;
+                (response.kvs, response.more) = self.read(&convert::range(request)?).await?;
             }
             (Request::RequestPut(request), Response::ResponsePut(response)) => {
                 response.prev_kv =

@@ -2,7 +2,7 @@
 //! `docs/reference/http.md` lists it.
 
 use super::{consent, history};
-use crate::api::etcdserverpb as pb;
+use crate::api::etcdserverpb::response_op::Response as ActionResponse;
 use crate::server::json::{self, Base64};
 use crate::{Gateway, convert, errors};
 use http::{Request, Response};
@@ -116,9 +116,7 @@ async fn execute(gateway: &Gateway, method: &str, body: &[u8]) -> Result<Reply, 
             Action::Delete(convert::delete(&json::message("DeleteRangeRequest", body)?)?)
         }
         "range" => {
-            let request: pb::RangeRequest = json::message("RangeRequest", body)?;
-            let revision = u64::try_from(request.revision).unwrap_or(0);
-            return read(gateway, Range { revision, ..convert::range(&request)? }).await;
+            return read(gateway, convert::range(&json::message("RangeRequest", body)?)?).await;
         }
         "txn" => {
             let operation = convert::transaction(&json::message("TxnRequest", body)?)?;
@@ -155,29 +153,13 @@ fn action_response(
     gateway: &Gateway,
     (revision, outcome): (u64, KvOutcome),
 ) -> Result<Value, Status> {
-    let header = gateway.header(revision);
-    match outcome {
-        KvOutcome::Put { previous } => json::value_of(
-            "PutResponse",
-            &pb::PutResponse { header, prev_kv: previous.map(convert::key_value) },
-        ),
-        KvOutcome::Deleted { count, previous } => {
-            let deleted = convert::signed(count);
-            let prev_kvs = previous.into_iter().map(convert::key_value).collect();
-            json::value_of(
-                "DeleteRangeResponse",
-                &pb::DeleteRangeResponse { header, deleted, prev_kvs },
-            )
+    match convert::response(outcome, gateway.header(revision)) {
+        Some(ActionResponse::ResponsePut(put)) => json::value_of("PutResponse", &put),
+        Some(ActionResponse::ResponseDeleteRange(deleted)) => {
+            json::value_of("DeleteRangeResponse", &deleted)
         }
-        KvOutcome::Range { items, count, next } => {
-            let kvs = items.into_iter().map(convert::key_value).collect();
-            let count = convert::signed(count);
-            json::value_of(
-                "RangeResponse",
-                &pb::RangeResponse { header, kvs, more: next.is_some(), count },
-            )
-        }
-        _ => Err(crate::errors::unexpected()),
+        Some(ActionResponse::ResponseRange(range)) => json::value_of("RangeResponse", &range),
+        Some(ActionResponse::ResponseTxn(_)) | None => Err(errors::unexpected()),
     }
 }
 
