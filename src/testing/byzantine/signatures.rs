@@ -8,9 +8,9 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::types::{ReplicaId, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
-    AdminVote, Batch, BatchItem, Body, ChangeProposal, Checkpoint, CheckpointCertificate, Command,
-    Commit, CommitCertificate, Confirmation, Endorsement, EpochProof, Evidence, NewView, NextKey,
-    PeerMessage, PrePrepare, Prepare, PreparedCertificate, ReceiptBody, Request, Signed,
+    AdminVote, Author, Batch, BatchItem, Body, ChangeProposal, Checkpoint, CheckpointCertificate,
+    Command, Commit, CommitCertificate, Confirmation, Endorsement, EpochProof, Evidence, NewView,
+    NextKey, PeerMessage, PrePrepare, Prepare, PreparedCertificate, ReceiptBody, Request, Signed,
     SignedProposal, SignedVote, StartAnswer, TimerReport, ToClient, ViewChange,
 };
 
@@ -177,63 +177,52 @@ impl Visit for Batch {
 fn visit_members<T: Statement>(
     members: &[Endorsement],
     vote_of: impl Fn(&Endorsement) -> T,
-    by: impl Fn(&T) -> ReplicaId,
     visitor: &mut impl Visitor,
 ) -> Option<List<Endorsement>> {
     let signed = |member| Signed { body: vote_of(member), signature: member.signature };
     let mut votes: List<Signed<T>> = members.iter().map(signed).collect();
     votes.visit(visitor).then(|| {
-        votes.0.sort_by_key(|vote| by(&vote.body));
-        let member =
-            |vote: &Signed<T>| Endorsement { by: by(&vote.body), signature: vote.signature };
-        votes.iter().map(member).collect()
+        let mut members: List<Endorsement> = votes.iter().map(endorsement_of).collect();
+        members.0.sort_by_key(|member| member.by);
+        members
     })
 }
 
-/// Builds a certificate from all its fields. Its constructor would check the members.
-fn from_fields<T: Decode<()>>(fields: impl Encode) -> T {
-    wire::decode(&wire::encode(&fields), wire::MAX_BYTES).expect("these are all fields, in order")
+fn endorsement_of<T: Body>(vote: &Signed<T>) -> Endorsement {
+    let Author::Replica(by) = vote.body.author() else { unreachable!("only replicas vote") };
+    Endorsement { by, signature: vote.signature }
+}
+
+/// Decodes the encoding of a value as another type. This builds a certificate from all its fields,
+/// whereas its constructor would check the members.
+pub fn recode<T: Decode<()>>(value: impl Encode) -> T {
+    wire::decode(&wire::encode(&value), wire::MAX_BYTES).expect("both have the same encoding")
 }
 
 impl Visit for PreparedCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
         let mut proposal = self.proposal().clone();
         let is_changed = proposal.visit(visitor);
-        let members = visit_members(
-            self.prepares(),
-            |member| self.prepare_of(member),
-            |member| member.by,
-            visitor,
-        )
-        .or_else(|| is_changed.then(|| self.prepares().to_vec().into()));
-        members.map(|members| *self = from_fields((proposal, members))).is_some()
+        let members = visit_members(self.prepares(), |member| self.prepare_of(member), visitor)
+            .or_else(|| is_changed.then(|| self.prepares().to_vec().into()));
+        members.map(|members| *self = recode((proposal, members))).is_some()
     }
 }
 
 impl Visit for CommitCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
-        let members = visit_members(
-            self.endorsements(),
-            |member| self.body_of(member),
-            |member| member.by,
-            visitor,
-        );
+        let members = visit_members(self.endorsements(), |member| self.body_of(member), visitor);
         let view = self.view();
         let seq = self.seq();
         let digest = self.digest();
-        members.map(|members| *self = from_fields((view, seq, digest, members))).is_some()
+        members.map(|members| *self = recode((view, seq, digest, members))).is_some()
     }
 }
 
 impl Visit for CheckpointCertificate {
     fn visit(&mut self, visitor: &mut impl Visitor) -> bool {
-        let members = visit_members(
-            self.endorsements(),
-            |member| self.body_of(member),
-            |member| member.by,
-            visitor,
-        );
-        members.map(|members| *self = from_fields((self.seq(), self.digest(), members))).is_some()
+        let members = visit_members(self.endorsements(), |member| self.body_of(member), visitor);
+        members.map(|members| *self = recode((self.seq(), self.digest(), members))).is_some()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Invalid certificates. Their constructors check the members, so they are decoded from bytes.
 
 use super::{ByzantineReplica, Outbound};
-use bincode::Encode;
+use crate::signatures::recode;
 use quorate_core::types::{Digest, Seq, Timestamp, View};
 use quorate_core::wire::{self, List};
 use quorate_message::{
@@ -9,62 +9,35 @@ use quorate_message::{
     PrePrepare, Prepare, PreparedCertificate, Signed, ViewChange,
 };
 
-/// The encoding of a prepared certificate.
-#[derive(Encode)]
-struct RawPrepared {
-    proposal: Signed<PrePrepare>,
-    prepares: List<Endorsement>,
-}
-
-/// The encoding of a commit certificate.
-#[derive(Encode)]
-struct RawCommit {
-    view: View,
-    seq: Seq,
-    digest: Digest,
-    commits: List<Endorsement>,
-}
-
-/// The encoding of a checkpoint certificate.
-#[derive(Encode)]
-struct RawCheckpoint {
-    seq: Seq,
-    digest: Digest,
-    checkpoints: List<Endorsement>,
-}
-
 /// A prepared certificate with any members.
 pub(super) fn prepared(
     proposal: Signed<PrePrepare>,
     prepares: Vec<Endorsement>,
-) -> Option<PreparedCertificate> {
-    let raw = RawPrepared { proposal, prepares: List(prepares) };
-    wire::decode(&wire::encode(&raw), wire::MAX_BYTES).ok()
+) -> PreparedCertificate {
+    recode((proposal, prepares))
 }
 
 /// A commit certificate with any members.
 pub(super) fn commit(
     (view, seq, digest): (View, Seq, Digest),
     commits: Vec<Endorsement>,
-) -> Option<CommitCertificate> {
-    let raw = RawCommit { view, seq, digest, commits: List(commits) };
-    wire::decode(&wire::encode(&raw), wire::MAX_BYTES).ok()
+) -> CommitCertificate {
+    recode((view, seq, digest, commits))
 }
 
 /// A checkpoint certificate with any members.
 pub(super) fn checkpoint(
     (seq, digest): (Seq, Digest),
     checkpoints: Vec<Endorsement>,
-) -> Option<CheckpointCertificate> {
-    let raw = RawCheckpoint { seq, digest, checkpoints: List(checkpoints) };
-    wire::decode(&wire::encode(&raw), wire::MAX_BYTES).ok()
+) -> CheckpointCertificate {
+    recode((seq, digest, checkpoints))
 }
 
 /// Moves a certificate's signatures to the next number, with a proposal of its own.
 pub(super) fn moved(
     sender: &ByzantineReplica,
     certificate: &PreparedCertificate,
-) -> Option<PreparedCertificate> {
+) -> PreparedCertificate {
     let proposal = certificate.proposal().body;
     let body = PrePrepare { seq: certificate.seq().next(), by: sender.id, ..proposal };
     prepared(sender.sign(body), certificate.prepares().to_vec())
@@ -114,7 +87,7 @@ fn with_prepare_of_primary(
 fn invalidate_prepared(
     sender: &mut ByzantineReplica,
     certificate: &PreparedCertificate,
-) -> Option<PreparedCertificate> {
+) -> PreparedCertificate {
     let by = sender.id;
     let body = Prepare {
         by,
@@ -139,12 +112,12 @@ pub(super) fn forge_certificates(Outbound { sender, message, .. }: Outbound) -> 
                 let seq = body.stable_seq(sender.epoch.start()).plus(interval);
                 let alone = Endorsement { by: sender.id, signature: view_change.signature };
                 let state = Digest::of(b"another state");
-                body.stable = checkpoint((seq, state), invented(sender, alone));
+                body.stable = Some(checkpoint((seq, state), invented(sender, alone)));
                 body.prepared = List::default();
             } else if let Some(last) = body.prepared.0.pop() {
-                body.prepared.0.extend(invalidate_prepared(sender, &last));
+                body.prepared.0.push(invalidate_prepared(sender, &last));
             } else if let Some(stable) = body.stable.take() {
-                body.stable = invalidate_checkpoint(sender, &stable);
+                body.stable = Some(invalidate_checkpoint(sender, &stable));
             }
             vec![PeerMessage::ViewChange(sender.sign(body))]
         }
@@ -156,13 +129,11 @@ pub(super) fn forge_certificates(Outbound { sender, message, .. }: Outbound) -> 
             let own = sender.sign(Commit { view, seq, digest, by });
             let own = Endorsement { by, signature: own.signature };
             let members = with_invalid_members(sender, certificate.endorsements(), own);
-            let forged = commit((view, seq, digest), members);
-            forged.map(|forged| PeerMessage::Decided(forged, batch)).into_iter().collect()
+            vec![PeerMessage::Decided(commit((view, seq, digest), members), batch)]
         }
-        PeerMessage::Stable(certificate) => invalidate_checkpoint(sender, &certificate)
-            .map(PeerMessage::Stable)
-            .into_iter()
-            .collect(),
+        PeerMessage::Stable(certificate) => {
+            vec![PeerMessage::Stable(invalidate_checkpoint(sender, &certificate))]
+        }
         PeerMessage::Checkpoint(vote) => {
             // A single vote, repeated as often as a quorum needs.
             let body = vote.body;
@@ -172,7 +143,7 @@ pub(super) fn forge_certificates(Outbound { sender, message, .. }: Outbound) -> 
             let digest = sender.collusion().false_digest(body.digest);
             let false_one = checkpoint((body.seq, digest), invented(sender, alone));
             let ahead = checkpoint((body.seq.plus(1_000), digest), invented(sender, alone));
-            let forged = [own, false_one, ahead].into_iter().flatten().map(PeerMessage::Stable);
+            let forged = [own, false_one, ahead].into_iter().map(PeerMessage::Stable);
             forged.chain([PeerMessage::Checkpoint(vote)]).collect()
         }
         PeerMessage::Commit(vote) => {
@@ -180,19 +151,13 @@ pub(super) fn forge_certificates(Outbound { sender, message, .. }: Outbound) -> 
             let batch = Batch::new(Timestamp(seq.0), vec![]);
             let alone = Endorsement { by, signature: vote.signature };
             let forged = commit((view, seq, batch.digest()), invented(sender, alone));
-            forged
-                .map(|forged| PeerMessage::Decided(forged, Some(batch)))
-                .into_iter()
-                .chain([PeerMessage::Commit(vote)])
-                .collect()
+            vec![PeerMessage::Decided(forged, Some(batch)), PeerMessage::Commit(vote)]
         }
         PeerMessage::StartAnswer(mut answer) => {
             let highest = answer.highest.take();
-            answer.highest =
-                highest.and_then(|certificate| invalidate_prepared(sender, &certificate));
+            answer.highest = highest.map(|certificate| invalidate_prepared(sender, &certificate));
             let stable = answer.stable.take();
-            answer.stable =
-                stable.and_then(|certificate| invalidate_checkpoint(sender, &certificate));
+            answer.stable = stable.map(|certificate| invalidate_checkpoint(sender, &certificate));
             vec![PeerMessage::StartAnswer(answer)]
         }
         other => vec![other],
@@ -213,7 +178,7 @@ fn invented(sender: &ByzantineReplica, endorsement: Endorsement) -> Vec<Endorsem
 pub(super) fn invalidate_checkpoint(
     sender: &mut ByzantineReplica,
     certificate: &CheckpointCertificate,
-) -> Option<CheckpointCertificate> {
+) -> CheckpointCertificate {
     let seq = certificate.seq();
     let digest = certificate.digest();
     let by = sender.id;

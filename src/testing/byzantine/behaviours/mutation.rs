@@ -294,12 +294,11 @@ fn batch_variants(batch: &Batch) -> Vec<Batch> {
 fn prepared_variants(certificate: &PreparedCertificate) -> Vec<PreparedCertificate> {
     let by_members = member_variants(certificate.prepares())
         .into_iter()
-        .filter_map(|members| forgery::prepared(certificate.proposal().clone(), members));
-    let by_proposal =
-        proposal_variants(&certificate.proposal().body).into_iter().filter_map(|body| {
-            let signature = certificate.proposal().signature;
-            forgery::prepared(Signed { body, signature }, certificate.prepares().to_vec())
-        });
+        .map(|members| forgery::prepared(certificate.proposal().clone(), members));
+    let by_proposal = proposal_variants(&certificate.proposal().body).into_iter().map(|body| {
+        let signature = certificate.proposal().signature;
+        forgery::prepared(Signed { body, signature }, certificate.prepares().to_vec())
+    });
     by_members.chain(by_proposal).collect()
 }
 
@@ -317,38 +316,36 @@ fn commit_variants(certificate: &CommitCertificate) -> Vec<CommitCertificate> {
     let place = (certificate.view(), certificate.seq(), certificate.digest());
     let mut all: Vec<_> = member_variants(certificate.endorsements())
         .into_iter()
-        .filter_map(|members| forgery::commit(place, members))
+        .map(|members| forgery::commit(place, members))
         .collect();
     for seq in false_numbers(certificate.seq().0) {
-        all.extend(forgery::commit(
+        all.push(forgery::commit(
             (place.0, Seq(seq), place.2),
             certificate.endorsements().to_vec(),
         ));
     }
     for view in false_numbers(certificate.view().0) {
-        all.extend(forgery::commit(
+        all.push(forgery::commit(
             (View(view), place.1, place.2),
             certificate.endorsements().to_vec(),
         ));
     }
-    all.extend(forgery::commit((place.0, place.1, NULL), certificate.endorsements().to_vec()));
+    all.push(forgery::commit((place.0, place.1, NULL), certificate.endorsements().to_vec()));
     all
 }
 
 fn stable_variants(certificate: &CheckpointCertificate) -> Vec<CheckpointCertificate> {
     let mut all: Vec<_> = member_variants(certificate.endorsements())
         .into_iter()
-        .filter_map(|members| {
-            forgery::checkpoint((certificate.seq(), certificate.digest()), members)
-        })
+        .map(|members| forgery::checkpoint((certificate.seq(), certificate.digest()), members))
         .collect();
     for seq in false_numbers(certificate.seq().0) {
-        all.extend(forgery::checkpoint(
+        all.push(forgery::checkpoint(
             (Seq(seq), certificate.digest()),
             certificate.endorsements().to_vec(),
         ));
     }
-    all.extend(forgery::checkpoint((certificate.seq(), NULL), certificate.endorsements().to_vec()));
+    all.push(forgery::checkpoint((certificate.seq(), NULL), certificate.endorsements().to_vec()));
     all
 }
 

@@ -60,10 +60,8 @@ pub(super) fn hide(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessag
 pub(super) fn invent(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
     match own_view_change(sender, &message) {
         Some(mut body) => {
-            let last = body.prepared.0.last().cloned();
-            body.prepared
-                .0
-                .extend(last.as_ref().and_then(|certificate| forgery::moved(sender, certificate)));
+            let moved = body.prepared.last().map(|last| forgery::moved(sender, last));
+            body.prepared.0.extend(moved);
             vec![PeerMessage::ViewChange(sender.sign(body))]
         }
         None => vec![message],

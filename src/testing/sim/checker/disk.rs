@@ -19,10 +19,15 @@ pub struct OnDisk<'a> {
     pub lost_state: bool,
 }
 
-/// For a disk without decided batches.
-pub static NO_BATCHES: BTreeMap<Seq, Record> = BTreeMap::new();
+impl<'a> OnDisk<'a> {
+    /// A disk with these records, but without decided batches and states.
+    pub(super) fn of_log(records: &'a [Record]) -> OnDisk<'a> {
+        static NO_BATCHES: BTreeMap<Seq, Record> = BTreeMap::new();
+        static NO_STATES: BTreeMap<Seq, Tree> = BTreeMap::new();
+        let records = records.iter().collect();
+        OnDisk { records, decided: &NO_BATCHES, states: &NO_STATES, lost_state: false }
+    }
 
-impl OnDisk<'_> {
     /// Whether the log holds this record.
     pub fn has(&self, record: &Record) -> bool {
         self.records.contains(&record)

@@ -102,6 +102,19 @@ pub struct Members {
 }
 
 impl NextMember {
+    fn new(Member { name, identity, key, address, .. }: Member, owner: Owner) -> NextMember {
+        NextMember {
+            name,
+            owner,
+            identity,
+            key,
+            address,
+            has_announced: false,
+            has_new_disk: false,
+            last_loss: None,
+        }
+    }
+
     fn to_member(&self, id: ReplicaId) -> Member {
         let NextMember { name, identity, key, address, .. } = self.clone();
         Member { id, name, identity, key, address }
@@ -119,26 +132,10 @@ impl NextMember {
 impl Draft {
     fn new(first: &Configuration, admins: &Admins) -> Draft {
         let members = first.members.iter().map(|member| {
-            let Member { id, name, identity, key, address } = member.clone();
-            let has_announced = false;
-            let has_new_disk = false;
-            let last_loss = None;
-            let is_owner = |party: &&Name| **party == name || admins.names.len() == 1;
+            let is_owner = |party: &&Name| **party == member.name || admins.names.len() == 1;
             let owner =
                 admins.names.iter().find(is_owner).cloned().map_or(Owner::Nobody, Owner::Party);
-            (
-                id,
-                NextMember {
-                    name,
-                    owner,
-                    identity,
-                    key,
-                    address,
-                    has_announced,
-                    has_new_disk,
-                    last_loss,
-                },
-            )
+            (member.id, NextMember::new(member.clone(), owner))
         });
         Draft {
             members: members.collect(),
@@ -203,19 +200,11 @@ impl Draft {
         if let Some(replaced) = replaces {
             self.members.remove(&replaced);
         }
-        let has_announced = true;
-        let has_new_disk = true;
-        let last_loss = None;
-        let key = next.key;
+        let member = Member { id, name, identity, key: next.key, address };
         let joined = NextMember {
-            name,
-            owner,
-            identity,
-            key,
-            address,
-            has_announced,
-            has_new_disk,
-            last_loss,
+            has_announced: true,
+            has_new_disk: true,
+            ..NextMember::new(member, owner)
         };
         self.members.insert(id, joined);
         self.identities.insert(identity);

@@ -116,6 +116,13 @@ fn propose(batch: &Batch) -> PeerMessage {
     PeerMessage::Propose(sign(body), Some(batch.clone()))
 }
 
+/// Lets a replica accept a proposed batch of these items.
+fn accept_batch(checker: &mut Checker, id: u16, items: Vec<BatchItem>) {
+    let batch = batch(items);
+    checker.record_batch(&propose(&batch));
+    checker.check_batch(r(id), Epoch::FIRST, batch.digest());
+}
+
 /// Executes a batch with a put of client 0.
 fn execute_put(checker: &mut Checker) -> Batch {
     let request = put(1);
@@ -147,6 +154,13 @@ fn record_signed(checker: &mut Checker, message: &PeerMessage) {
     }
 }
 
+/// Records that these replicas have signed the commit that `claim` is about.
+fn record_commits(checker: &mut Checker, ids: std::ops::Range<u16>) {
+    for id in ids {
+        record_signed(checker, &commit(id, 0, 1, A));
+    }
+}
+
 /// Shows the checker a message among the effects of a replica's step.
 fn sign_as_step(checker: &mut Checker, id: u16, message: PeerMessage) {
     let outgoing = Outgoing::Peer(To::Everyone, Epoch::FIRST, Box::new(message));
@@ -162,15 +176,7 @@ fn record_sent(checker: &mut Checker, message: &PeerMessage) {
 }
 
 fn send(checker: &mut Checker, from: u16, message: &PeerMessage, records: &[Record]) {
-    let states = BTreeMap::new();
-    let records = records.iter().collect();
-    let on_disk = || OnDisk {
-        records,
-        decided: &crate::checker::disk::NO_BATCHES,
-        states: &states,
-        lost_state: false,
-    };
-    checker.check_sent(r(from), Epoch::FIRST, message, on_disk);
+    checker.check_sent(r(from), Epoch::FIRST, message, || OnDisk::of_log(records));
 }
 
 fn prepare_record(message: &PeerMessage) -> Record {
@@ -202,14 +208,14 @@ fn claim(members: &[u16]) -> Claim {
     Claim { content: (Epoch::FIRST, VoteKind::Commit, 0, 1, A), members }
 }
 
-fn reply(result: &str) -> ToClient {
+fn reply(result: impl Into<Blob>) -> ToClient {
     ToClient::Reply(Reply {
         client: ClientId(0),
         number: RequestNumber(1),
         view: View(0),
         seq: Seq(1),
         operation: replay::name(&put(1).body, &put(1).body.operations[0]),
-        outcome: ReplyOutcome::Executed(Blob::from(result)),
+        outcome: ReplyOutcome::Executed(result.into()),
     })
 }
 
@@ -232,10 +238,8 @@ fn accept_put_result(checker: &mut Checker) {
 fn accept_put_result_of(checker: &mut Checker, senders: &[u16]) {
     let inbox = checker.traffic.inboxes.entry(PROCESS).or_default();
     inbox.confirmed_until.insert(Epoch::FIRST, Instant(1));
-    let ToClient::Reply(mut correct) = reply("") else { unreachable!() };
-    correct.outcome = ReplyOutcome::Executed(put_result().to_bytes().into());
     for from in senders {
-        checker.record_delivery(PROCESS, r(*from), &ToClient::Reply(correct.clone()));
+        checker.record_delivery(PROCESS, r(*from), &reply(put_result().to_bytes()));
     }
     let ticket = Ticket::Submitted(1);
     checker.record_submission(PROCESS, ticket, put(1).body.operations.to_vec());
@@ -392,16 +396,11 @@ fn reports_nothing_for_correct_behaviour() {
     checker.inspections.latest_clock = Timestamp(1_000);
     let summary = checker.replay.summary(1).cloned().expect("executed");
     checker.check_summary(r(0), 1, &summary);
-    let true_result = put_result().to_bytes();
-    let ToClient::Reply(mut correct) = reply("") else { unreachable!() };
-    correct.outcome = ReplyOutcome::Executed(true_result.into());
-    checker.check_answer(r(0), 1, PROCESS, &ToClient::Reply(correct));
+    checker.check_answer(r(0), 1, PROCESS, &reply(put_result().to_bytes()));
     let vote = prepare(1, 0, 1, batch.digest());
     send(&mut checker, 1, &vote, &[prepare_record(&vote)]);
     send(&mut checker, 1, &vote, &[prepare_record(&vote)]);
-    for id in 0..2 {
-        record_signed(&mut checker, &commit(id, 0, 1, A));
-    }
+    record_commits(&mut checker, 0..2);
     checker.check_commit_quorum(r(0), 0, 1, A);
     checker.check_claim(r(0), &claim(&[0, 1, 3]), 3);
     let view_changes = view_changes_of(&mut checker, &[0, 1, 2]);
@@ -533,23 +532,14 @@ fn decide_with_own_commit(checker: &mut Checker) -> Digest {
     let batch = execute_put(checker);
     let digest = batch.digest();
     checker.record_decision_in_view(r(0), 0, Seq(1), digest);
-    for vote in &votes_in(Epoch::FIRST, &commit(1, 0, 1, digest)) {
-        checker.ledger.record_signed(vote);
-        checker.ledger.record_sent(vote).expect("no conflicting vote");
-    }
+    record_sent(checker, &commit(1, 0, 1, digest));
     record_signed(checker, &commit(0, 0, 1, digest));
     digest
 }
 
 #[test]
 fn crash_undoes_decision_that_no_disk_supports() {
-    let states = BTreeMap::new();
-    let empty = OnDisk {
-        records: vec![],
-        decided: &crate::checker::disk::NO_BATCHES,
-        states: &states,
-        lost_state: false,
-    };
+    let empty = OnDisk::of_log(&[]);
     let mut lost = checker();
     decide_with_own_commit(&mut lost);
     lost.record_crash(r(0), &empty);
@@ -559,14 +549,7 @@ fn crash_undoes_decision_that_no_disk_supports() {
 
     let mut kept = checker();
     let digest = decide_with_own_commit(&mut kept);
-    let stable = stable_at(4);
-    let on_disk = OnDisk {
-        records: vec![&stable],
-        decided: &crate::checker::disk::NO_BATCHES,
-        states: &states,
-        lost_state: false,
-    };
-    kept.record_crash(r(0), &on_disk);
+    kept.record_crash(r(0), &OnDisk::of_log(&[stable_at(4)]));
     assert_eq!(
         kept.decisions.digests.get(&Seq(1)),
         Some(&digest),
@@ -594,14 +577,9 @@ fn accepts_checkpoint_vote_with_saved_state() {
     let tree = Tree::new();
     let body = Checkpoint { seq: Seq(4), digest: tree.digest(), by: r(1) };
     let vote = sign(body);
-    let record = Record::Checkpoint(vote.clone());
+    let records = [Record::Checkpoint(vote.clone())];
     let states = BTreeMap::from([(Seq(4), tree)]);
-    let on_disk = || OnDisk {
-        records: vec![&record],
-        decided: &crate::checker::disk::NO_BATCHES,
-        states: &states,
-        lost_state: false,
-    };
+    let on_disk = || OnDisk { states: &states, ..OnDisk::of_log(&records) };
     checker.check_sent(r(1), Epoch::FIRST, &PeerMessage::Checkpoint(vote), on_disk);
     assert_eq!(checker.violation, None);
 }
@@ -613,12 +591,7 @@ fn only_checkpoint_votes_from_before_a_repair_may_lack_their_state() {
     let digest = Tree::new().digest();
     let [before, after] = [4, 8].map(|seq| sign(Checkpoint { seq: Seq(seq), digest, by: r(1) }));
     let records = [before.clone(), after.clone()].map(Record::Checkpoint);
-    checker.record_repair(&OnDisk {
-        records: vec![&records[0]],
-        decided: &crate::checker::disk::NO_BATCHES,
-        states: &BTreeMap::new(),
-        lost_state: true,
-    });
+    checker.record_repair(&OnDisk { lost_state: true, ..OnDisk::of_log(&records[..1]) });
 
     send(&mut checker, 1, &PeerMessage::Checkpoint(before), &records);
     assert_eq!(checker.violation, None);

@@ -77,28 +77,23 @@ impl Checker {
             }
             match item {
                 BatchItem::Request(request) => self.validate_request(request)?,
-                BatchItem::NextKey(next) => {
-                    let digest = Digest::of(&wire::encode(&next.body));
-                    // Byzantine replicas may invent keys. Their announcements have no effect.
-                    let signer = self.roster.identities.get(&next.body.identity);
-                    let is_known = signer.is_none_or(|signer| self.roster.faulty.contains(signer))
-                        || self.contents.announcements.contains(&digest);
-                    if !is_known {
-                        return Err(format!("{:?} was not signed by the replica", item.key()));
-                    }
-                }
-                BatchItem::TimerReport(report) => {
-                    let digest = Digest::of(&wire::encode(&report.body));
-                    let signer = self.roster.identities.get(&report.body.identity);
-                    let is_known = signer.is_none_or(|signer| self.roster.faulty.contains(signer))
-                        || self.contents.announcements.contains(&digest);
-                    if !is_known {
-                        return Err(format!("{:?} was not signed by the replica", item.key()));
-                    }
+                BatchItem::NextKey(next)
+                    if self.may_have_announced(next.body.identity, &next.body) => {}
+                BatchItem::TimerReport(report)
+                    if self.may_have_announced(report.body.identity, &report.body) => {}
+                BatchItem::NextKey(_) | BatchItem::TimerReport(_) => {
+                    return Err(format!("{:?} was not signed by the replica", item.key()));
                 }
             }
         }
         self.verify_signatures(epoch, batch)
+    }
+
+    fn may_have_announced(&self, identity: PublicKey, body: &impl Body) -> bool {
+        // Byzantine replicas may invent keys. Their announcements have no effect.
+        let signer = self.roster.identities.get(&identity);
+        signer.is_none_or(|signer| self.roster.faulty.contains(signer))
+            || self.contents.announcements.contains(&Digest::of(&wire::encode(body)))
     }
 
     fn validate_request(&self, request: &Signed<Request>) -> Result<(), String> {

@@ -6,7 +6,6 @@ use super::{Checker, Invariant};
 use quorate_core::types::{Epoch, ReplicaId, Seq, View};
 use quorate_replica::Record;
 use quorate_replica::{Notice, Outgoing, Replica, ViewChangeReason};
-use std::collections::BTreeMap;
 
 impl Checker {
     /// Checks that each new pre-prepare and prepare is written in the step that signs it, except
@@ -18,13 +17,7 @@ impl Checker {
         records: &[Record],
         epoch: Epoch,
     ) {
-        let states = BTreeMap::new();
-        let written = OnDisk {
-            records: records.iter().collect(),
-            decided: &super::disk::NO_BATCHES,
-            states: &states,
-            lost_state: false,
-        };
+        let written = OnDisk::of_log(records);
         let own = said.filter_map(|outgoing| match outgoing {
             Outgoing::Peer(_, epoch, message) => Some(votes_in(*epoch, message)),
             _ => None,

@@ -1,12 +1,12 @@
 //! Runs in which some replicas get a release that executes an operation differently (CP-9, CP-10).
 
-use super::draw::{self, one_of};
+use super::draw::{self, any_replica, one_of};
 use super::{Event, Fate, Fault, GOOD_NETWORK, MemberChange, MessageKinds, Numbers, Phase, Plan};
 use super::{ReplicaSet, Rule, Trigger, Views};
 use crate::Options;
 use crate::release::{Disputed, Release};
 use quorate_core::random::Random;
-use quorate_core::types::{Instant, ReplicaId, Span};
+use quorate_core::types::{ReplicaId, Span};
 use quorate_message::Parameters;
 
 /// The behaviours that decide whether a side has a quorum.
@@ -46,7 +46,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
     }
     add_rollout(random, &mut plan, &moving, target);
     plan.target_release = Some(target);
-    plan.heals_at = end_of_phases(&plan).plus(Span(1));
+    plan.heals_at = plan.end_of_phases().plus(Span(1));
     plan
 }
 
@@ -97,7 +97,7 @@ fn add_upgrade(random: &mut Random, plan: &mut Plan, upgraded: &[ReplicaId]) {
         let Parameters { checkpoint_interval, window, .. } = plan.parameters;
         let window = window + checkpoint_interval;
         let change = MemberChange::SetWindow { checkpoint_interval, window };
-        plan.changes.push((end_of_phases(plan), change));
+        plan.changes.push((plan.end_of_phases(), change));
         let ends = Trigger { event: Event::EntersLastWindow, by: None };
         plan.phases.push(Phase { ends, ..phase(Vec::new(), 3_000) });
     }
@@ -121,7 +121,7 @@ fn add_dispute(random: &mut Random, plan: &mut Plan, staying: &[ReplicaId]) {
             views: Views::All,
             numbers: Numbers::Above(0),
             from: ReplicaSet::All,
-            to: *random.pick(&sets).expect("several sets"),
+            to: one_of(random, &sets),
             fate: if random.in_thousand(500) { Fate::Held } else { Fate::Dropped },
             phases: random.between(1, 8) as usize,
         });
@@ -153,22 +153,13 @@ fn add_rollout(random: &mut Random, plan: &mut Plan, replicas: &[ReplicaId], rel
         faults.extend(group.iter().map(|id| Fault::Install(*id, release)));
         if random.in_thousand(200) {
             // The state of the other release may be half replaced.
-            let point = *random.pick(&super::CRASH_POINTS).expect("several points");
+            let point = one_of(random, &super::CRASH_POINTS);
             faults.push(Fault::CrashAt(group[0], point, Span::milliseconds(10)));
         }
         plan.phases.push(phase(faults, random.below(400)));
     }
 }
 
-fn any_replica(random: &mut Random, plan: &Plan) -> ReplicaId {
-    ReplicaId(random.below(plan.replicas.into()) as u16)
-}
-
 fn phase(faults: Vec<Fault>, milliseconds: u64) -> Phase {
-    let ends = Trigger { event: Event::Never, by: None };
-    Phase { faults, rules: Vec::new(), ends, max_duration: Span::milliseconds(milliseconds) }
-}
-
-fn end_of_phases(plan: &Plan) -> Instant {
-    Instant(plan.phases.iter().map(|phase| phase.max_duration.0).sum())
+    Phase { faults, ..Phase::timed(Span::milliseconds(milliseconds)) }
 }

@@ -1,7 +1,7 @@
 //! Draws the costs and limits of a run: the speed of links, the size of queues, and loads that fill
 //! them.
 
-use super::draw::one_of;
+use super::draw::{any_replica, one_of};
 use super::{ClientAttack, CrashPoint, Fault, GOOD_NETWORK, Plan};
 use crate::Options;
 use quorate_core::random::Random;
@@ -80,7 +80,7 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
             ..QueueLimits::DEFAULT
         };
         let choices = [small_jobs(1), small_jobs(3), QueueLimits::FEW_CORES];
-        plan.limits = *random.pick(&choices).expect("several choices");
+        plan.limits = one_of(random, &choices);
     }
     if let Some(mbits) = options.link_mbits {
         return put_on_slow_links(plan, mbits);
@@ -178,7 +178,7 @@ fn add_damage(random: &mut Random, plan: &mut Plan) {
 }
 
 fn add_fault(random: &mut Random, plan: &mut Plan, fault: impl Fn(ReplicaId) -> Fault) {
-    let id = ReplicaId(random.below(plan.replicas.into()) as u16);
+    let id = any_replica(random, plan);
     plan.faults.push((Instant(random.below(plan.heals_at.0)), fault(id)));
 }
 

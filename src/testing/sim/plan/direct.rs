@@ -4,14 +4,14 @@
 //! name the same two replicas. Most attacks need one replica that knows more than the others, and
 //! one that is behind.
 
-use super::draw::{INTERRUPTED, add_interrupted_recovery};
+use super::draw::{INTERRUPTED, add_interrupted_recovery, any_client, any_replica, one_of};
 use super::{
     CRASH_POINTS, ClientAttack, EVENTS, Event, Fate, Fault, GOOD_NETWORK, MESSAGE_KINDS,
     MessageKinds, Numbers, Phase, Plan, ReplicaSet, Rule, Trigger, Views,
 };
 use quorate_byzantine::behaviours;
 use quorate_core::random::Random;
-use quorate_core::types::{ClientId, Instant, ReplicaId, Span};
+use quorate_core::types::{Instant, ReplicaId, Span};
 
 const MAX_PHASES: usize = 10;
 
@@ -89,11 +89,11 @@ fn prepend_recovery(random: &mut Random, plan: &mut Plan) {
     let recovering = focused_replica(random, plan);
     let other = any_replica(random, plan);
     let max_duration = Span::milliseconds(800);
-    let until = |event, by| Phase { ends: Trigger { event, by }, max_duration, ..empty_phase() };
+    let until = |event, by| Phase { ends: Trigger { event, by }, ..Phase::timed(max_duration) };
     let rules = vec![draw_separating_rule(random, recovering)];
     let before = Phase { rules, ..until(Event::AsksForView, Some(recovering)) };
     // A view-change leaves only after it is on disk.
-    let pause = Phase { max_duration: Span::milliseconds(10), ..empty_phase() };
+    let pause = Phase::timed(Span::milliseconds(10));
     let faults = vec![Fault::LoseDisk(recovering)];
     let during = Phase { faults, ..until(Event::NearsEpochEnd, None) };
     let rules = vec![draw_separating_rule(random, other)];
@@ -131,17 +131,12 @@ pub(super) fn mutate(random: &mut Random, plan: &mut Plan) {
             4 => plan.isolates_recovering = !plan.isolates_recovering,
             _ => {
                 let at = index(random, plan.phases.len());
-                let mut phase = std::mem::replace(&mut plan.phases[at], empty_phase());
+                let mut phase = plan.phases[at].clone();
                 change_phase(random, plan, &mut phase);
                 plan.phases[at] = phase;
             }
         }
     }
-}
-
-fn empty_phase() -> Phase {
-    let ends = Trigger { event: Event::Never, by: None };
-    Phase { faults: vec![], rules: vec![], ends, max_duration: Span(0) }
 }
 
 fn change_phase(random: &mut Random, plan: &Plan, phase: &mut Phase) {
@@ -176,10 +171,6 @@ fn change_phase(random: &mut Random, plan: &Plan, phase: &mut Phase) {
     }
 }
 
-fn one_of<T: Copy>(random: &mut Random, from: &[T]) -> T {
-    from[index(random, from.len())]
-}
-
 fn index(random: &mut Random, count: usize) -> usize {
     usize::try_from(random.below(count as u64)).unwrap_or(0)
 }
@@ -205,10 +196,6 @@ fn focused_replica(random: &mut Random, plan: &Plan) -> ReplicaId {
     } else {
         any_replica(random, plan)
     }
-}
-
-fn any_replica(random: &mut Random, plan: &Plan) -> ReplicaId {
-    ReplicaId(u16::try_from(random.below(u64::from(plan.replicas))).unwrap_or(0))
 }
 
 /// Draws a rule by which only this replica prepares or decides, or only this replica stays behind.
@@ -280,7 +267,7 @@ fn draw_behaviours(random: &mut Random) -> Vec<&'static str> {
 
 fn draw_fault(random: &mut Random, plan: &Plan) -> Fault {
     let replica = focused_replica(random, plan);
-    let client = ClientId(u32::try_from(random.below(u64::from(plan.clients))).unwrap_or(0));
+    let client = any_client(random, plan);
     let short = Span::milliseconds(random.between(1, 100));
     match random.below(18) {
         16 | 17 => Fault::ReplayKeys(replica),

@@ -190,8 +190,16 @@ fn share_keys(random: &mut Random, plan: &mut Plan) {
     }
 }
 
-pub(super) fn one_of<T: Copy + Default>(random: &mut Random, from: &[T]) -> T {
-    random.pick(from).copied().unwrap_or_default()
+pub(super) fn one_of<T: Copy>(random: &mut Random, from: &[T]) -> T {
+    *random.pick(from).expect("there is a choice")
+}
+
+pub(super) fn any_replica(random: &mut Random, plan: &Plan) -> ReplicaId {
+    ReplicaId(random.below(plan.replicas.into()) as u16)
+}
+
+pub(super) fn any_client(random: &mut Random, plan: &Plan) -> ClientId {
+    ClientId(random.below(plan.clients.into()) as u32)
 }
 
 fn parameters(random: &mut Random) -> Parameters {
@@ -337,8 +345,7 @@ fn draw_byzantine(
     let chosen = roles.iter().find(|role| Some(role.name) == behaviour).map(|role| role.name);
     let themes: [&[&str]; 5] =
         [&STATE_TRANSFER, &CLIENT_FACING, &VIEW_CHANGES, &EPOCHS, &PROPOSALS];
-    let theme =
-        if random.in_thousand(THEMED) { random.pick(&themes).copied().unwrap_or(&[]) } else { &[] };
+    let theme = if random.in_thousand(THEMED) { one_of(random, &themes) } else { &[] };
     let names: Vec<&str> = roles.iter().map(|role| role.name).collect();
     let names: Vec<&str> = names
         .into_iter()
@@ -497,7 +504,7 @@ pub(super) fn add_interrupted_recovery(
     let (stage, sequence) = match random.below(6) {
         0 => (Stage::Started, vec![(NOW, Fault::CrashAll)]),
         1 | 2 => {
-            let point = random.pick(&CRASH_POINTS).copied().unwrap_or(CRASH_POINTS[0]);
+            let point = one_of(random, &CRASH_POINTS);
             (Stage::Started, vec![(NOW, Fault::CrashAt(replica, point, short))])
         }
         3 => (Stage::Fetching, vec![(NOW, Fault::LoseDisk(replica))]),
@@ -519,7 +526,7 @@ pub(super) fn add_interrupted_recovery(
     };
     let stages = [stage, stage, Stage::Started, Stage::Voting];
     for turn in 0..random.between(1, 3) {
-        let stage = if turn == 0 { stage } else { random.pick(&stages).copied().unwrap_or(stage) };
+        let stage = if turn == 0 { stage } else { one_of(random, &stages) };
         let most = one_of(random, &[1, 3_000, 30_000]);
         let delay = random.below(most);
         let down = random.between(1, 50_000);
@@ -540,7 +547,7 @@ type FaultSequence = Vec<(Span, Fault)>;
 const NOW: Span = Span(0);
 
 fn process_fault(random: &mut Random, _: &Plan, replica: ReplicaId, span: Span) -> FaultSequence {
-    let point = random.pick(&CRASH_POINTS).copied().unwrap_or(CRASH_POINTS[0]);
+    let point = one_of(random, &CRASH_POINTS);
     match random.below(10) {
         0 => vec![(NOW, Fault::Crash(replica)), (span, Fault::Restart(replica))],
         1 => vec![(NOW, Fault::Stop(replica)), (span, Fault::Restart(replica))],
@@ -596,7 +603,7 @@ fn network_fault(
     replica: ReplicaId,
     span: Span,
 ) -> FaultSequence {
-    let other = ReplicaId(u16::try_from(random.below(u64::from(plan.replicas))).unwrap_or(0));
+    let other = any_replica(random, plan);
     let island = some_replicas(random, plan.replicas);
     let until_healed = |fault: Fault| vec![(NOW, fault), (span, Fault::HealNetwork)];
     match random.below(9) {
@@ -605,8 +612,7 @@ fn network_fault(
         3 => until_healed(Fault::IsolateInTurn(Span(span.0 / random.between(2, 8) + 1))),
         4 => until_healed(Fault::CutOneWay(replica, other)),
         5 => {
-            let client =
-                ClientId(u32::try_from(random.below(u64::from(plan.clients))).unwrap_or(0));
+            let client = any_client(random, plan);
             if random.in_thousand(500) {
                 until_healed(Fault::CutClient(client, island))
             } else {
@@ -646,7 +652,7 @@ fn clock_fault(random: &mut Random, plan: &Plan, replica: ReplicaId, span: Span)
 }
 
 fn client_fault(random: &mut Random, plan: &Plan, _: ReplicaId, span: Span) -> FaultSequence {
-    let client = ClientId(u32::try_from(random.below(u64::from(plan.clients))).unwrap_or(0));
+    let client = any_client(random, plan);
     match random.below(4) {
         0 | 1 => vec![(NOW, Fault::ClientRestarts(client))],
         2 => {

@@ -305,6 +305,11 @@ impl Plan {
         windows.max().unwrap_or(0).max(self.parameters.window)
     }
 
+    /// The time at which the last phase ends, if no event ends a phase early.
+    fn end_of_phases(&self) -> Instant {
+        self.phases.iter().map(|phase| phase.max_duration).fold(Instant(0), Instant::plus)
+    }
+
     /// Computes `f`, without the protocol's code. No planned change reduces it.
     pub fn max_faulty(&self) -> usize {
         usize::from((self.replicas.max(1) - 1) / 3)

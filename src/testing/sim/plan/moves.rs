@@ -50,9 +50,8 @@ impl Action {
 }
 
 /// Which of the earlier messages of a kind is repeated.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Age {
-    #[default]
     First,
     Latest,
 }

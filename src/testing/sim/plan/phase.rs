@@ -19,6 +19,14 @@ pub struct Phase {
     pub max_duration: Span,
 }
 
+impl Phase {
+    /// A phase without faults and rules, which no event ends early.
+    pub(super) fn timed(max_duration: Span) -> Phase {
+        let ends = Trigger { event: Event::Never, by: None };
+        Phase { faults: Vec::new(), rules: Vec::new(), ends, max_duration }
+    }
+}
+
 /// Selects messages that the network drops or holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rule {

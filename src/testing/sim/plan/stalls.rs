@@ -70,12 +70,12 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     plan.players = parties.map(|party| ReplicaId(first + party * distance)).collect();
     plan.focus = [(); 2].map(|()| draw_correct_replica(random, plan));
 
-    plan.phases = vec![timed_phase(START)];
+    plan.phases = vec![Phase::timed(START)];
     for _ in PLAYED_PHASES.skip(1) {
         plan.phases.push(draw_phase(random, plan));
     }
     let last_phase = if options.worst_case { LAST_PHASE_OF_WORST_CASE } else { LAST_PHASE };
-    plan.phases.push(timed_phase(last_phase.times(plan.players.len() as u64)));
+    plan.phases.push(Phase::timed(last_phase.times(plan.players.len() as u64)));
     for _ in 0..random.between(4, 8) {
         plan.moves.push(draw_move(random, plan));
     }
@@ -95,7 +95,7 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
             }
         }
     }
-    plan.heals_at = end_of_phases(plan);
+    plan.heals_at = plan.end_of_phases();
     if let Some(Allowances { slow_links, outage }) = allowances {
         plan.faults = [slow_links, outage].concat();
         plan.faults.sort();
@@ -108,10 +108,6 @@ fn abstention() -> Move {
     Move { action: Action::Drop(kinds.into()), peers: ReplicaSet::All, phases: PLAYED_PHASES }
 }
 
-fn end_of_phases(plan: &Plan) -> Instant {
-    plan.phases.iter().map(|phase| phase.max_duration).fold(Instant(0), Instant::plus)
-}
-
 /// The faults that a search for the worst case may choose, besides the moves.
 struct Allowances {
     slow_links: Vec<(Instant, Fault)>,
@@ -120,14 +116,14 @@ struct Allowances {
 
 impl Allowances {
     fn draw(random: &mut Random, plan: &Plan) -> Allowances {
-        let slow_links = worst_case::draw_slow_links(random, plan, end_of_phases(plan));
+        let slow_links = worst_case::draw_slow_links(random, plan, plan.end_of_phases());
         let outage = worst_case::draw_outage(random, plan, LATEST_OUTAGE);
         Allowances { slow_links, outage: if random.in_thousand(600) { outage } else { Vec::new() } }
     }
 
     fn mutate(&mut self, random: &mut Random, plan: &Plan) {
         if random.in_thousand(500) {
-            self.slow_links = worst_case::draw_slow_links(random, plan, end_of_phases(plan));
+            self.slow_links = worst_case::draw_slow_links(random, plan, plan.end_of_phases());
         } else {
             self.outage = worst_case::draw_outage(random, plan, LATEST_OUTAGE);
         }
@@ -167,15 +163,10 @@ fn draw_network(random: &mut Random) -> Tcp {
     Tcp { replicas: vec![link], clients: link, limits: Default::default() }
 }
 
-fn timed_phase(max_duration: Span) -> Phase {
-    let ends = Trigger { event: Event::Never, by: None };
-    Phase { faults: Vec::new(), rules: Vec::new(), ends, max_duration }
-}
-
 fn draw_phase(random: &mut Random, plan: &Plan) -> Phase {
-    let event = *random.pick(&EVENTS).expect("several events");
+    let event = one_of(random, &EVENTS);
     let by = random.in_thousand(500).then(|| draw_correct_replica(random, plan));
-    Phase { ends: Trigger { event, by }, ..timed_phase(just_before_a_timeout(random, plan)) }
+    Phase { ends: Trigger { event, by }, ..Phase::timed(just_before_a_timeout(random, plan)) }
 }
 
 fn just_before_a_timeout(random: &mut Random, plan: &Plan) -> Span {
@@ -230,7 +221,7 @@ fn draw_action(random: &mut Random, plan: &Plan) -> Action {
 /// Draws anything from a single kind to nearly all of them.
 fn draw_kinds(random: &mut Random) -> BTreeSet<Kind> {
     let share = one_of(random, &[0, 200, 500, 900]);
-    let mut kinds = BTreeSet::from([*random.pick(&Kind::ALL).expect("several kinds")]);
+    let mut kinds = BTreeSet::from([one_of(random, &Kind::ALL)]);
     kinds.extend(Kind::ALL.into_iter().filter(|_| random.in_thousand(share)));
     kinds
 }

@@ -7,7 +7,6 @@
 use super::{Purpose, Task, Wait, World};
 use crate::plan::Fault;
 use quorate_core::types::{Instant, ReplicaId, Span, View};
-use quorate_core::wire::Blob;
 use quorate_kv::{KvOperation, KvOutcome, KvResult, LeaseId, LeaseOperation};
 use quorate_replica::Replica;
 use quorate_session::lease::{LeaseTime, Renewal};
@@ -311,9 +310,9 @@ impl World {
         self.submit_on_lease(Purpose::Renewal, operation);
     }
 
-    pub(super) fn finish_renewal(&mut self, sent: Instant, result: Option<Blob>) {
-        let renewal = match result.map(|bytes| KvResult::from_bytes(&bytes)) {
-            Some(Ok(KvResult::Done { outcome: KvOutcome::Lease { ttl, .. }, .. })) => {
+    pub(super) fn finish_renewal(&mut self, sent: Instant, result: &[u8]) {
+        let renewal = match KvResult::from_bytes(result) {
+            Ok(KvResult::Done { outcome: KvOutcome::Lease { ttl, .. }, .. }) => {
                 Renewal::Confirmed(ttl)
             }
             _ => Renewal::Ended,

@@ -511,7 +511,7 @@ impl World {
             self.clients[index].session.abandon(self.now, ticket);
             return self.note_checkup_outcome(service, &outcome);
         }
-        let results: Vec<Option<Blob>> = match outcome {
+        let results: Vec<Blob> = match outcome {
             TicketOutcome::Done(done) => self.collect_results(index, done),
             TicketOutcome::Receipted { done, receipts } => {
                 let event = if receipts.is_ok() { "receipts" } else { "no receipts" };
@@ -542,7 +542,7 @@ impl World {
                     _ => quorate_core::unknown_variant(),
                 };
                 self.coverage.count(how);
-                vec![Some(answer.result)]
+                vec![answer.result]
             }
             TicketOutcome::ReadFailure(ReadFailure::TimedOut) if pending.steps.is_empty() => {
                 return self.coverage.count("list timed out");
@@ -575,12 +575,8 @@ impl World {
             Purpose::Check | Purpose::Checkup(_) => {
                 self.record_results(index, ticket, pending, results)
             }
-            Purpose::Command(change) => {
-                self.finish_command(change, results.into_iter().next().flatten())
-            }
-            Purpose::Renewal => {
-                self.finish_renewal(pending.submitted, results.into_iter().next().flatten())
-            }
+            Purpose::Command(change) => self.finish_command(change, &results[0]),
+            Purpose::Renewal => self.finish_renewal(pending.submitted, &results[0]),
             Purpose::Lock(step) => self.finish_lock_step(index, step, pending.submitted, &results),
         }
     }
@@ -591,7 +587,7 @@ impl World {
         index: usize,
         ticket: Ticket,
         pending: Pending,
-        results: Vec<Option<Blob>>,
+        results: Vec<Blob>,
     ) {
         if pending.steps.is_empty() {
             return self.coverage.count("transaction or read of a range");
@@ -605,7 +601,6 @@ impl World {
         }
         for ((key, action), result) in pending.steps.into_iter().zip(results) {
             // An operation that is never executed does not belong to the history.
-            let Some(result) = result else { continue };
             let result = KvResult::from_bytes(&result).ok();
             // Actors may take the client's rights or protect its keys. The model has judged that.
             if let Some(KvResult::Refused(KvRefusal::Denied(_) | KvRefusal::Policy(_))) = result
@@ -636,14 +631,14 @@ impl World {
         self.checker.record_submission(self.clients[index].id, ticket, vec![operation]);
     }
 
-    fn collect_results(&mut self, index: usize, done: Vec<Done>) -> Vec<Option<Blob>> {
+    fn collect_results(&mut self, index: usize, done: Vec<Done>) -> Vec<Blob> {
         let client = &mut self.clients[index];
         for result in &done {
             if let Ok(KvResult::Done { revision, .. }) = KvResult::from_bytes(&result.result) {
                 client.revision = client.revision.max(revision);
             }
         }
-        done.into_iter().map(|done| Some(done.result)).collect()
+        done.into_iter().map(|done| done.result).collect()
     }
 
     /// Gives up a request after its timeout, and submits another one instead.

@@ -91,9 +91,9 @@ impl World {
         client: usize,
         step: LockStep,
         sent: Instant,
-        results: &[Option<Blob>],
+        results: &[Blob],
     ) {
-        let decode = |result: &Option<Blob>| KvResult::from_bytes(result.as_ref()?).ok();
+        let decode = |result: &Blob| KvResult::from_bytes(result).ok();
         let results: Vec<KvResult> = results.iter().filter_map(decode).collect();
         let [
             KvResult::Done { outcome: KvOutcome::Lease { ttl, .. }, .. },

@@ -371,11 +371,10 @@ impl World {
         id
     }
 
-    /// Handles the result of a command; none if it was not executed.
-    pub(super) fn finish_command(&mut self, index: usize, result: Option<Blob>) {
-        let Some(result) = result else { return self.retry_change(index) };
+    /// Handles the result of a command.
+    pub(super) fn finish_command(&mut self, index: usize, result: &[u8]) {
         let PlannedChange { change, is_executed, .. } = self.changes[index];
-        let status = match wire::decode::<CommandResult>(&result, wire::MAX_BYTES) {
+        let status = match wire::decode::<CommandResult>(result, wire::MAX_BYTES) {
             Ok(Ok(Response::Overview(overview))) if is_executed => {
                 return self.finish_change(index, Some(&overview));
             }

@@ -83,7 +83,7 @@ use quorate_message::{
     ClientMessage, ClientProfile, DropReason, Genesis, PeerMessage, ToClient, VerifiedGenesis,
 };
 use quorate_state::{KeyRange, Right};
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -159,34 +159,6 @@ enum Task {
     SkipKeyWait { skipped: Option<Epoch> },
 }
 
-/// A task with its time. Tasks of the same time run in the order in which they were scheduled.
-struct Scheduled {
-    at: Instant,
-    order: u64,
-    task: Task,
-}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Scheduled) -> bool {
-        (self.at, self.order) == (other.at, other.order)
-    }
-}
-
-impl Eq for Scheduled {}
-
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Scheduled) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-/// Reversed: the heap returns its greatest element first.
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Scheduled) -> std::cmp::Ordering {
-        (other.at, other.order).cmp(&(self.at, self.order))
-    }
-}
-
 /// A simulated cluster with its environment.
 pub struct World {
     plan: Plan,
@@ -203,7 +175,8 @@ pub struct World {
     links: Links,
     connections: tcp::Connections,
     party: party::Party,
-    queue: BinaryHeap<Scheduled>,
+    /// Tasks of the same time run in the order in which they were scheduled.
+    queue: BTreeMap<(Instant, u64), Task>,
     order: u64,
     now: Instant,
     /// Time at which everything healed.
@@ -265,7 +238,7 @@ impl World {
             rollout: Default::default(),
             // A run on given links measures time and traffic, to which a checkup would add its own.
             checkup: if options.link_mbits.is_some() { Checkup::Over } else { Checkup::Due },
-            queue: BinaryHeap::new(),
+            queue: BTreeMap::new(),
             order: 0,
             now: Instant(0),
             healed: None,
@@ -366,7 +339,7 @@ impl World {
     /// Runs until all clients are served and all replicas agree, or an invariant is broken.
     pub fn run(mut self, options: &Options) -> Report {
         while self.checker.violation.is_none() && self.steps < MAX_STEPS {
-            let Some(Scheduled { at, task, .. }) = self.queue.pop() else { break };
+            let Some(((at, _), task)) = self.queue.pop_first() else { break };
             self.now = self.now.max(at);
             self.steps += 1;
             self.update_digest();
@@ -404,7 +377,7 @@ impl World {
 
     fn schedule_at(&mut self, at: Instant, task: Task) {
         self.order += 1;
-        self.queue.push(Scheduled { at, order: self.order, task });
+        self.queue.insert((at, self.order), task);
     }
 
     fn schedule_after(&mut self, span: Span, task: Task) {

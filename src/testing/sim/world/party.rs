@@ -7,13 +7,12 @@
 
 use super::{Host, Task, World};
 use quorate_byzantine::ByzantineReplica;
-use quorate_byzantine::signatures::{Statement, Visit, Visitor};
+use quorate_byzantine::signatures::{Statement, Visit, Visitor, recode};
 use quorate_core::crypto::Signature;
 use quorate_core::random::Random;
 use quorate_core::types::{
     ClientProcess, Digest, Epoch, Nonce, ProcessId, ReplicaId, Seq, Span, View,
 };
-use quorate_core::wire::{self};
 use quorate_message::{
     AdminVote, ChangeProposal, Checkpoint, ClientMessage, Commit, Endorsement, Fetch, LedgerQuery,
     LedgerRecord, LedgerResponse, PeerMessage, PrePrepare, Prepare, Signable, Signed, ToClient,
@@ -40,10 +39,6 @@ pub(super) struct Party {
     /// The last batch that the client has from each replica.
     followed: BTreeMap<ReplicaId, Seq>,
     known: BTreeMap<Epoch, Knowledge>,
-}
-
-fn recode<T: bincode::Decode<()>>(value: &impl bincode::Encode) -> T {
-    wire::decode(&wire::encode(value), wire::MAX_BYTES).expect("the same encoding")
 }
 
 impl Visitor for Knowledge {
@@ -107,8 +102,8 @@ impl Party {
             let members =
                 Vec::from_iter(members.map(|(&by, &signature)| Endorsement { by, signature }));
             messages.extend((members.len() == quorum).then(|| match view {
-                Some(view) => PeerMessage::Decided(recode(&(view, seq, digest, members)), None),
-                None => PeerMessage::Stable(recode(&(seq, digest, members))),
+                Some(view) => PeerMessage::Decided(recode((view, seq, digest, members)), None),
+                None => PeerMessage::Stable(recode((seq, digest, members))),
             }));
         }
         messages.retain(|_| self.random.in_thousand(500));

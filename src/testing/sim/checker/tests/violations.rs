@@ -30,17 +30,13 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_notice(r(0), &Notice::Diverged { seq: Seq(4), certified: A, own: B });
     }),
     ("an unsigned request", Invariant::Validity, |checker| {
-        let batch = batch(vec![BatchItem::Request(put(1))]);
-        checker.record_batch(&propose(&batch));
-        checker.check_batch(r(0), Epoch::FIRST, batch.digest());
+        accept_batch(checker, 0, vec![BatchItem::Request(put(1))]);
     }),
     ("a request with a wrong signature", Invariant::Validity, |checker| {
         let mut request = put(1);
         checker.record_request(&request.body);
         request.signature.0[0] ^= 1;
-        let batch = batch(vec![BatchItem::Request(request)]);
-        checker.record_batch(&propose(&batch));
-        checker.check_batch(r(0), Epoch::FIRST, batch.digest());
+        accept_batch(checker, 0, vec![BatchItem::Request(request)]);
     }),
     ("a batch that no replica sent", Invariant::Validity, |checker| {
         checker.check_batch(r(0), Epoch::FIRST, A);
@@ -48,23 +44,21 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     ("a batch with a repeated request", Invariant::Validity, |checker| {
         let request = put(1);
         checker.record_request(&request.body);
-        let batch = batch(vec![BatchItem::Request(request.clone()), BatchItem::Request(request)]);
-        checker.record_batch(&propose(&batch));
-        checker.check_batch(r(0), Epoch::FIRST, batch.digest());
+        accept_batch(
+            checker,
+            0,
+            vec![BatchItem::Request(request.clone()), BatchItem::Request(request)],
+        );
     }),
     ("a batch with too many items", Invariant::Validity, |checker| {
         let requests: Vec<_> = (1..4).map(put).collect();
         for request in &requests {
             checker.record_request(&request.body);
         }
-        let batch = batch(requests.into_iter().map(BatchItem::Request).collect());
-        checker.record_batch(&propose(&batch));
-        checker.check_batch(r(0), Epoch::FIRST, batch.digest());
+        accept_batch(checker, 0, requests.into_iter().map(BatchItem::Request).collect());
     }),
     ("a voting key that the replica did not announce", Invariant::Validity, |checker| {
-        let batch = batch(vec![BatchItem::NextKey(next_key(1, true))]);
-        checker.record_batch(&propose(&batch));
-        checker.check_batch(r(1), Epoch::FIRST, batch.digest());
+        accept_batch(checker, 1, vec![BatchItem::NextKey(next_key(1, true))]);
     }),
     ("a request executed twice", Invariant::Validity, |checker| {
         execute_put(checker);
@@ -119,27 +113,19 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
         checker.check_view_change_quorum(r(0), 1);
     }),
     ("a certificate with too few members", Invariant::Certificates, |checker| {
-        for id in 0..3 {
-            record_signed(checker, &commit(id, 0, 1, A));
-        }
+        record_commits(checker, 0..3);
         checker.check_claim(r(0), &claim(&[0, 1]), 3);
     }),
     ("a certificate with a repeated member", Invariant::Certificates, |checker| {
-        for id in 0..3 {
-            record_signed(checker, &commit(id, 0, 1, A));
-        }
+        record_commits(checker, 0..3);
         checker.check_claim(r(0), &claim(&[0, 1, 1]), 3);
     }),
     ("a certificate with a member that did not sign", Invariant::Certificates, |checker| {
-        for id in 0..2 {
-            record_signed(checker, &commit(id, 0, 1, A));
-        }
+        record_commits(checker, 0..2);
         checker.check_claim(r(0), &claim(&[0, 1, 2]), 3);
     }),
     ("a certificate with an unlisted member", Invariant::Certificates, |checker| {
-        for id in 0..2 {
-            record_signed(checker, &commit(id, 0, 1, A));
-        }
+        record_commits(checker, 0..2);
         checker.check_claim(r(0), &claim(&[0, 1, 9]), 3);
     }),
     ("a new-view with too few view-changes", Invariant::Certificates, |checker| {
@@ -345,16 +331,10 @@ pub(super) const VIOLATIONS: &[(&str, Invariant, Violate)] = &[
     ("a compaction that loses a sent vote", Invariant::Durability, |checker| {
         checker.contents.checked.insert(A);
         let vote = prepare(1, 0, 1, A);
-        let states = BTreeMap::new();
         send(checker, 1, &vote, &[prepare_record(&vote)]);
         checker.record_compaction(r(1), 0);
         assert_eq!(checker.violation, None);
-        checker.check_promises(r(1), || OnDisk {
-            records: vec![],
-            decided: &crate::checker::disk::NO_BATCHES,
-            states: &states,
-            lost_state: false,
-        });
+        checker.check_promises(r(1), || OnDisk::of_log(&[]));
     }),
     ("a wrong read", Invariant::Clients, |checker| {
         execute_put(checker);
