@@ -7,10 +7,11 @@ use quorate_config as config;
 use quorate_config::{InitOptions, Layout, Ports};
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, Epoch, ProcessId, ReplicaId, Seq, SessionId, Span};
+use quorate_core::wire;
 use quorate_kv::{KvOperation, LeaseId, Put};
 use quorate_message::{Parameters, PeerMessage};
 use quorate_net::node_status::NodeStatus;
-use quorate_net::{ConnectionLimits, Endpoint};
+use quorate_net::{Connection, ConnectionLimits, Endpoint};
 use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder};
 use quorate_storage as storage;
@@ -21,10 +22,11 @@ use quorate_testkit::internal::{Processes, admin};
 use std::collections::BTreeMap;
 use std::fs;
 use std::future::Future;
+use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 /// Ends a test that hangs. Results must not depend on it, since a busy machine is slow.
@@ -54,7 +56,18 @@ pub async fn until(description: &str, mut condition: impl AsyncFnMut() -> bool) 
     .await;
 }
 
-/// Repeats `find` until it returns a value, in tests without a runtime.
+/// Repeats `find` until it returns a value.
+pub async fn until_some<T>(description: &str, mut find: impl AsyncFnMut() -> Option<T>) -> T {
+    let mut found = None;
+    until(description, async || {
+        found = find().await;
+        found.is_some()
+    })
+    .await;
+    found.expect("awaited above")
+}
+
+/// Like [`until_some`], in tests without a runtime.
 pub fn until_found<T>(description: &str, mut find: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
@@ -66,20 +79,37 @@ pub fn until_found<T>(description: &str, mut find: impl FnMut() -> Option<T>) ->
     }
 }
 
+/// The status at this admin address, if the replica answers.
+pub fn status_at(admin: SocketAddr) -> Option<NodeStatus> {
+    tokio::task::block_in_place(|| admin::status(admin)).ok()
+}
+
 /// Asks a replica for its status until it answers. On a busy machine, that may take a while.
 pub async fn status_of(processes: &Processes, id: u16) -> NodeStatus {
-    let mut answer = None;
-    until("a status", async || {
-        answer = tokio::task::block_in_place(|| admin::status(processes.admin(id))).ok();
-        answer.is_some()
-    })
-    .await;
-    answer.expect("awaited above")
+    until_some("a status", async || status_at(processes.admin(id))).await
 }
 
 /// Encodes a message between replicas in the first epoch.
 pub fn peer_frame(message: &PeerMessage) -> Bytes {
     message.to_frame(Epoch::FIRST).into()
+}
+
+/// Encodes a message between a client and a replica.
+pub fn frame(message: &impl bincode::Encode) -> Bytes {
+    wire::encode(message).into()
+}
+
+/// Requires that the replica closes the connection, and sends no further frame.
+pub async fn require_closed(connection: &mut Connection) {
+    let end = within("the replica closes the connection", connection.reader.next()).await;
+    assert!(!matches!(end, Ok(Some(_))), "{end:?}");
+}
+
+#[track_caller]
+pub fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in: {text}");
+    }
 }
 
 pub fn frequent_checkpoints() -> Parameters {
@@ -164,6 +194,13 @@ impl Cluster {
         ReplicaConfig::load(&self.layout.replicas[id]).expect("a valid configuration")
     }
 
+    /// Replaces text in the configuration of each replica. See [`replace_in_file`].
+    pub fn edit_replica_configs(&self, old: &str, new: &str) {
+        for config in &self.layout.replicas {
+            replace_in_file(config, old, new);
+        }
+    }
+
     /// The voting key of a replica in the first epoch.
     pub fn voting_key(&self, id: usize) -> SecretKey {
         SecretKey::from_seed(&self.seeds[id])
@@ -202,6 +239,14 @@ impl Cluster {
         self.kit.client_builder(client as u32).expect("a valid configuration").timeout(TEST_TIMEOUT)
     }
 
+    /// An endpoint with the TLS key of a replica.
+    pub fn replica_endpoint(&self, id: usize) -> Endpoint {
+        let config = self.config(id);
+        let identity = config.keys().expect("valid keys").identity;
+        Endpoint::new(config.directory, identity, ConnectionLimits::default())
+            .expect("a listed identity")
+    }
+
     /// An endpoint with the TLS key of a client.
     pub fn client_endpoint(&self, client: usize) -> Endpoint {
         let config = self.client_config(client);
@@ -231,18 +276,15 @@ impl Cluster {
     /// Waits until all running replicas are in one view and no view-change timer runs. Returns
     /// the view.
     pub async fn wait_until_idle(&self) -> u64 {
-        let mut view = None;
-        until("all replicas are idle in one view", async || {
+        until_some("all replicas are idle in one view", async || {
             let statuses: Vec<_> = self.kit.nodes().values().map(Node::status).collect();
             let first = statuses.first().map(|status| status.view);
             let is_idle = |status: &NodeStatus| status.active && status.view_change_timer.is_none();
-            view = first.filter(|view| {
+            first.filter(|view| {
                 statuses.iter().all(|status| is_idle(status) && status.view == *view)
-            });
-            view.is_some()
+            })
         })
-        .await;
-        view.expect("awaited above")
+        .await
     }
 }
 
@@ -252,7 +294,7 @@ pub async fn connect(builder: ClientBuilder) -> KeyValueClient {
 
 /// Replicas in processes of their own. If the test fails, it prints their status and their last
 /// log lines.
-pub struct ReplicaProcesses(pub Processes);
+pub struct ReplicaProcesses(Processes);
 
 impl Deref for ReplicaProcesses {
     type Target = Processes;
@@ -284,6 +326,43 @@ impl Drop for ReplicaProcesses {
 }
 
 impl ReplicaProcesses {
+    /// Prepares one process of this program for each replica, and starts none.
+    pub fn new(program: impl Into<PathBuf>, layout: Layout) -> ReplicaProcesses {
+        ReplicaProcesses(Processes::new(program.into(), layout).expect("a valid configuration"))
+    }
+
+    pub fn start_each(&mut self, ids: &[u16]) {
+        for id in ids {
+            self.start(*id).expect("the replica starts");
+        }
+    }
+
+    pub fn start_all(&mut self) {
+        self.start_each(&Vec::from_iter(self.ids()));
+    }
+
+    pub fn kill_all(&mut self) {
+        for id in self.ids() {
+            self.kill(id);
+        }
+    }
+
+    pub fn require_all_alive(&mut self) {
+        for id in self.ids() {
+            self.require_alive(id).expect("the replica runs");
+        }
+    }
+
+    /// Waits until each replica has executed up to this number.
+    pub fn wait_until_executed(&self, seq: u64) {
+        for id in self.ids() {
+            let status = || status_at(self.admin(id));
+            until_found("a replica catches up", || {
+                status().filter(|status| status.executed >= seq)
+            });
+        }
+    }
+
     /// A command of client 0.
     pub fn command(&self, arguments: &[&str]) -> Command {
         self.command_of(ClientId(0), arguments)
@@ -323,6 +402,30 @@ impl ReplicaProcesses {
     }
 }
 
+/// A process that is killed when it is dropped.
+pub struct Background(pub Child);
+
+impl Background {
+    pub fn spawn(command: &mut Command) -> Background {
+        Background(command.spawn().expect("the program starts"))
+    }
+
+    /// Also returns the lines of the standard output.
+    pub fn with_lines(command: &mut Command) -> (Background, impl Iterator<Item = String> + use<>) {
+        let mut process = Background::spawn(command.stdout(Stdio::piped()));
+        let output = BufReader::new(process.0.stdout.take().expect("a pipe"));
+        (process, output.lines().map(|line| line.expect("text")))
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // An error means that the process has ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 /// The peak memory of a process, in bytes.
 #[cfg(target_os = "linux")]
 pub fn peak_memory(process: u32) -> u64 {
@@ -344,33 +447,37 @@ pub fn quorate() -> Command {
     command
 }
 
+/// Runs the binary in a directory until it ends.
+pub fn run_in(directory: &Path, line: &str) -> Output {
+    let output = quorate().current_dir(directory).args(line.split_whitespace()).output();
+    output.expect("the binary starts")
+}
+
 /// Runs the binary in the cluster's directory, and requires an exit code. Returns the standard
 /// output after a success, else the error message.
 pub fn expect_exit(layout: &Layout, code: i32, line: &str) -> String {
-    let output = quorate()
-        .current_dir(&layout.directory)
-        .args(line.split_whitespace())
-        .output()
-        .expect("the binary starts");
+    let output = run_in(&layout.directory, line);
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     String::from_utf8_lossy(if code == 0 { &output.stdout } else { &output.stderr }).into_owned()
+}
+
+/// Creates four replicas, and starts each in a process of its own.
+pub fn cluster_of_processes(parameters: Parameters) -> (Cluster, ReplicaProcesses) {
+    let cluster = Cluster::create_files(parameters);
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    (cluster, processes)
 }
 
 /// Starts these replicas in processes of their own.
 pub fn start_processes(cluster: &Cluster, ids: &[u16]) -> ReplicaProcesses {
     let mut processes = replica_processes(cluster);
-    for id in ids {
-        processes.start(*id).expect("the replica starts");
-    }
+    processes.start_each(ids);
     processes
 }
 
 /// Prepares one process for each replica, and starts none.
 pub fn replica_processes(cluster: &Cluster) -> ReplicaProcesses {
-    let program = PathBuf::from(env!("CARGO_BIN_EXE_quorate"));
-    ReplicaProcesses(
-        Processes::new(program, cluster.layout.clone()).expect("a valid configuration"),
-    )
+    ReplicaProcesses::new(env!("CARGO_BIN_EXE_quorate"), cluster.layout.clone())
 }
 
 /// Replaces text that occurs exactly once in a file.
@@ -400,6 +507,20 @@ pub fn copy_directory(from: &Path, to: &Path) {
             fs::copy(&path, target).expect("a writable disk");
         }
     }
+}
+
+/// The content of all files below a directory.
+pub fn contents_of(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            files.extend(contents_of(&path));
+        } else {
+            files.insert(path.clone(), fs::read(path).expect("a file"));
+        }
+    }
+    files
 }
 
 /// The digests of all states on the disk of a stopped replica.

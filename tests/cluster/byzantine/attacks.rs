@@ -7,7 +7,8 @@
 use super::usage::{ONE_ATTACK, cpu_time, median, metric, spare_time};
 use crate::operation::connections::as_replica;
 use crate::support::{
-    Cluster, ReplicaProcesses, SESSION, peer_frame, start_processes, status_of, until, within,
+    Cluster, ReplicaProcesses, SESSION, cluster_of_processes, frame, peer_frame, start_processes,
+    status_of, until, within,
 };
 use bytes::Bytes;
 use quorate_client::KeyValueClient;
@@ -15,14 +16,14 @@ use quorate_client::internal::ClientConfig;
 use quorate_config::keys::Keys;
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, SessionId, View};
-use quorate_core::wire::{self, Blob};
+use quorate_core::wire::Blob;
 use quorate_kv::{Action, Content, Field, KvOperation, KvRefusal, KvResult, Range, Sort};
 use quorate_message::{
     ClientMessage, Evidence, Fetch, Parameters, PeerMessage, PrePrepare, Prepare,
     PreparedCertificate, Request, Signed, Verified, ViewChange,
 };
+use quorate_net::Endpoint;
 use quorate_net::client_query::ClientQuery;
-use quorate_net::{ConnectionLimits, Endpoint};
 use quorate_state::tree::Path;
 use quorate_state::{Denial, KeyRange};
 use quorate_testkit::internal::admin;
@@ -168,11 +169,10 @@ async fn writes_stay_fast_under_fetches() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_forged_requests() {
     let _alone = ONE_ATTACK.lock().await;
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
     let large = LargeValue::of(&cluster);
     let forged = Signed { signature: large.put.signature, ..large.gets };
-    let attack = Attack::of_client(&cluster, 5_000, vec![bytes(&ClientMessage::Request(forged))]);
+    let attack = Attack::of_client(&cluster, 5_000, vec![frame(&ClientMessage::Request(forged))]);
     attack.run(Defence::Penalty, &cluster.client(0).await, &mut processes).await;
 }
 
@@ -188,11 +188,11 @@ async fn writes_stay_fast_under_requests_for_large_answers() {
     let large = LargeValue::of(&cluster);
     let number = RequestNumber(1);
     let frames = vec![
-        bytes(&ClientMessage::Read(number, KvOperation::list_prefix(b"", 1_000).to_bytes().into())),
-        bytes(&ClientMessage::Read(number, sort_all_keys())),
-        bytes(&ClientMessage::Read(number, large.get.to_bytes().into())),
-        bytes(&ClientMessage::Receipt(SESSION, RequestNumber(2))),
-        bytes(&ClientMessage::Request(large.gets.clone())),
+        frame(&ClientMessage::Read(number, KvOperation::list_prefix(b"", 1_000).to_bytes().into())),
+        frame(&ClientMessage::Read(number, sort_all_keys())),
+        frame(&ClientMessage::Read(number, large.get.to_bytes().into())),
+        frame(&ClientMessage::Receipt(SESSION, RequestNumber(2))),
+        frame(&ClientMessage::Request(large.gets.clone())),
     ];
     let attack = Attack { first: large.first(), ..Attack::of_client(&cluster, 1_000, frames) };
     attack.run(Defence::SpareThread, &cluster.client(0).await, &mut processes).await;
@@ -242,12 +242,11 @@ fn is_refused_for_debt(result: &[u8]) -> bool {
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_refused_requests() {
     let _alone = ONE_ATTACK.lock().await;
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
     let unlisted = SecretKey::from_seed(&[77; 32]);
     let body = Request { key: unlisted.public(), ..LargeValue::of(&cluster).gets.body };
     let request = Signed::sign(body, &cluster.config(0).directory.cluster(), &unlisted);
-    let of_unlisted = bytes(&ClientMessage::Request(request));
+    let of_unlisted = frame(&ClientMessage::Request(request));
     let bundles = requests(&cluster, 1, 1..=257, 256).into_iter();
     let frames = bundles.flat_map(|bundle| [bundle, of_unlisted.clone()]).collect();
     let attack = Attack::of_client(&cluster, 10_000, frames);
@@ -393,10 +392,7 @@ pub(super) struct Attack {
 impl Attack {
     /// An attack by the faulty replica.
     fn of_replica(cluster: &Cluster, rate: u32, frames: Vec<Bytes>) -> Attack {
-        let config = cluster.config(usize::from(FAULTY));
-        let identity = config.keys().expect("valid keys").identity;
-        let from = Endpoint::new(config.directory, identity, ConnectionLimits::default());
-        Attack { from: from.expect("a listed identity"), first: Vec::new(), frames, rate }
+        Attack::new(cluster.replica_endpoint(FAULTY.into()), rate, frames)
     }
 
     /// An attack by client 1.
@@ -461,7 +457,7 @@ pub(super) fn requests(
     let session = SessionId { valid_from: Seq(u64::MAX), ..SESSION };
     let request =
         |first| sign_request(&config, &keys, session, first, vec![Blob::default(); operations]);
-    numbers.map(|first| bytes(&ClientMessage::Request(request(first)))).collect()
+    numbers.map(|first| frame(&ClientMessage::Request(request(first)))).collect()
 }
 
 fn sign_request(
@@ -494,10 +490,6 @@ async fn attack_by_replica(
     let client = cluster.client(0).await;
     let attack = Attack::of_replica(&cluster, rate, frames(&cluster));
     attack.run(defence, &client, &mut processes).await;
-}
-
-fn bytes(message: &impl bincode::Encode) -> Bytes {
-    wire::encode(message).into()
 }
 
 fn signer(cluster: &Cluster, replica: u16) -> SecretKey {
@@ -565,6 +557,6 @@ impl LargeValue {
     /// The requests that store the value, and large results.
     fn first(&self) -> Vec<Bytes> {
         let requests = [self.put.clone(), self.gets.clone()];
-        requests.map(|request| bytes(&ClientMessage::Request(request))).into()
+        requests.map(|request| frame(&ClientMessage::Request(request))).into()
     }
 }

@@ -2,12 +2,12 @@
 //! replica is first a backup, then takes part in a view change, and then is the primary.
 
 use crate::support::{
-    Cluster, builder, frequent_checkpoints, replica_processes, stored_states, until,
+    Cluster, builder, frequent_checkpoints, replica_processes, status_at, stored_states, until,
 };
 use quorate_byzantine::behaviours;
 use quorate_client::KeyValueClient;
 use quorate_net::node_status::NodeStatus;
-use quorate_testkit::internal::{ProcessError, Processes, admin};
+use quorate_testkit::internal::ProcessError;
 
 /// The byzantine replica is the primary of view 1.
 const BYZANTINE: u16 = 1;
@@ -44,11 +44,6 @@ async fn equivocating_primary_of_the_testkit_is_convicted() {
     cluster.shutdown().await.expect("a regular end");
 }
 
-/// The status of a replica, if it answers.
-fn status(processes: &Processes, id: u16) -> Option<NodeStatus> {
-    tokio::task::block_in_place(|| admin::status(processes.admin(id))).ok()
-}
-
 /// Writes ten keys at the same time, and reads them.
 async fn write_and_read(client: &KeyValueClient, phase: &str) {
     let mut tasks = tokio::task::JoinSet::new();
@@ -73,9 +68,7 @@ async fn run_behaviour(behaviour: &str) {
         Cluster::create(builder(frequent_checkpoints()).set("view_change_timeout", "300ms"));
     let mut processes = replica_processes(&cluster);
     processes.make_byzantine(BYZANTINE, behaviour);
-    for id in 0..4 {
-        processes.start(id).expect("the replica starts");
-    }
+    processes.start_all();
     let client = cluster.client(0).await;
     write_and_read(&client, "as a backup").await;
 
@@ -83,7 +76,7 @@ async fn run_behaviour(behaviour: &str) {
     // correct replicas may still be starting or behind.
     until("the correct replicas vote and have executed the same", async || {
         let statuses: Option<Vec<NodeStatus>> =
-            CORRECT.iter().map(|id| status(&processes, *id)).collect();
+            CORRECT.iter().map(|id| status_at(processes.admin(*id))).collect();
         statuses.is_some_and(|statuses| {
             statuses.iter().all(|status| {
                 status.is_voting()
@@ -102,7 +95,7 @@ async fn run_behaviour(behaviour: &str) {
     });
     until("the correct backups complain", async || {
         let has_complained = |status: NodeStatus| status.last_view_change.is_some();
-        [2, 3].into_iter().all(|id| status(&processes, id).is_some_and(has_complained))
+        [2, 3].into_iter().all(|id| status_at(processes.admin(id)).is_some_and(has_complained))
     })
     .await;
     processes.resume(0);
@@ -117,7 +110,7 @@ async fn run_behaviour(behaviour: &str) {
 
     until("the correct replicas have executed all and have a stable checkpoint", async || {
         CORRECT.into_iter().all(|id| {
-            status(&processes, id).is_some_and(|status| {
+            status_at(processes.admin(id)).is_some_and(|status| {
                 let accused = status.evidence.iter().find(|record| record.replica != BYZANTINE);
                 assert!(accused.is_none(), "{behaviour}: {accused:?}");
                 status.is_voting()

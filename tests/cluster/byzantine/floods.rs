@@ -4,7 +4,8 @@
 use super::usage::metric;
 use crate::operation::connections::{as_client, as_replica};
 use crate::support::{
-    self, Cluster, POLL_INTERVAL, SESSION, peer_frame, start_processes, until, within,
+    self, Cluster, POLL_INTERVAL, SESSION, cluster_of_processes, peer_frame, require_closed,
+    start_processes, status_at, until, within,
 };
 use bytes::Bytes;
 use quorate_client::KeyValueClient;
@@ -38,8 +39,7 @@ const OPEN_CONNECTIONS: usize = 10_000;
 #[ignore = "slow: CI runs it in a release build"]
 async fn flood_of_strangers_needs_little_memory_and_blocks_no_party() {
     raise_file_limit();
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
     let client = cluster.client(0).await;
     write(&client).await;
     let before = peak_memory(&processes);
@@ -55,8 +55,7 @@ async fn flood_of_strangers_needs_little_memory_and_blocks_no_party() {
         processes.kill(replica);
         processes.start(replica).expect("the replica starts");
         until("the restarted replica is connected", async || {
-            let status = tokio::task::block_in_place(|| admin::status(processes.admin(replica)));
-            status.is_ok_and(|status| {
+            status_at(processes.admin(replica)).is_some_and(|status| {
                 status.is_voting() && status.peers.iter().all(|peer| peer.connected)
             })
         })
@@ -128,8 +127,7 @@ async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
             (as_client(&cluster, 1, VICTIM).await, bomb)
         };
         sender.writer.write(&[bomb]).await.expect("an open connection");
-        let end = within("the replica closes the connection", sender.reader.next()).await;
-        assert!(!matches!(end, Ok(Some(_))), "{end:?}");
+        require_closed(&mut sender).await;
     }
     write(&client).await;
     require_growth(&processes, before, 16 * MIB, "length bombs");
@@ -172,8 +170,7 @@ async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
         faulty.writer.write(&[largest.clone(), largest.clone()]).await.expect("an open connection");
         // The replica closes the connection at a larger frame.
         let _ = faulty.writer.write(&[Bytes::from(vec![0; wire::MAX_BYTES])]).await;
-        let end = within("the replica closes the connection", faulty.reader.next()).await;
-        assert!(!matches!(end, Ok(Some(_))), "{end:?}");
+        require_closed(&mut faulty).await;
     }
     write(&client).await;
     wait_for_empty_inbox(&processes).await;

@@ -114,9 +114,7 @@ async fn start(holding_primary: Option<u16>) -> (Cluster, ReplicaProcesses) {
     if let Some(id) = holding_primary {
         processes.make_byzantine(id, "holding-primary");
     }
-    for id in 0..4 {
-        processes.start(id).expect("the replica starts");
-    }
+    processes.start_all();
     for id in 0..4 {
         until("the replica votes", async || status_of(&processes, id).await.is_voting()).await;
     }

@@ -6,8 +6,8 @@
 
 use super::usage::{median, sum_of};
 use crate::support::{
-    Cluster, ReplicaProcesses, TEST_TIMEOUT, connect, peak_memory, send_http, start_processes,
-    until, within,
+    Background, Cluster, ReplicaProcesses, TEST_TIMEOUT, cluster_of_processes, connect, frame,
+    peak_memory, send_http, start_processes, until, within,
 };
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -23,14 +23,13 @@ use quorate_message::{
     ClientMessage, Confirmation, LedgerRecord, LedgerResponse, Parameters, Signed, ToClient,
 };
 use quorate_net::client_query::encode_response;
-use quorate_net::{Acceptor, Connection, ConnectionLimits, Endpoint, Principal};
+use quorate_net::{Acceptor, Connection, Principal};
 use quorate_state::stream::Position;
 use quorate_testkit::internal::admin;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::Child;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -78,10 +77,6 @@ impl Attack for Flood {
     fn flood(&self) -> Vec<Bytes> {
         self.0.clone()
     }
-}
-
-fn frame(message: &ToClient) -> Bytes {
-    wire::encode(message).into()
 }
 
 /// A response to a ledger query, full of records that take five bytes on the wire and 150 in
@@ -311,8 +306,7 @@ async fn silent_replica_does_not_make_status_wait_for_its_evidence() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn client_with_an_old_cluster_file_blames_nobody_for_a_value_above_its_limit() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(Parameters::default());
     let outdated = cluster.client_builder(1);
     let limits = "result_bytes=8MiB bundle_bytes=8MiB batch_bytes=9MiB client_kept_bytes=20MiB";
     let change = format!("config set {limits} --force --admin-key keys/admin-0.key");
@@ -389,14 +383,11 @@ impl Battle {
     async fn start<A: Attack>(attack: impl FnOnce(&Cluster) -> A) -> Battle {
         let cluster = Cluster::create_files(Parameters::default());
         let attack = Arc::new(attack(&cluster));
-        let config = cluster.config(3);
-        let address = config.listen_address().expect("an address");
-        let identity = config.keys().expect("valid keys").identity;
-        let endpoint = Endpoint::new(config.directory, identity, ConnectionLimits::default());
+        let address = cluster.config(3).listen_address().expect("an address");
+        let endpoint = cluster.replica_endpoint(3);
         let runtime = tokio::runtime::Handle::current();
-        let mut acceptor = Acceptor::listen(&endpoint.expect("a listed key"), address, runtime)
-            .await
-            .expect("a free port");
+        let mut acceptor =
+            Acceptor::listen(&endpoint, address, runtime).await.expect("a free port");
 
         let is_attacking = Arc::new(AtomicBool::new(false));
         let switch = Arc::clone(&is_attacking);
@@ -456,7 +447,7 @@ fn free_address() -> SocketAddr {
 
 /// A process of a client that serves metrics.
 struct Victim {
-    process: Child,
+    process: Background,
     address: SocketAddr,
     log: PathBuf,
     /// The peak memory before the attack.
@@ -476,7 +467,7 @@ impl Victim {
         let mut command = battle.processes.command_of(client, arguments);
         command.current_dir(directory);
         command.stdout(file.try_clone().expect("an open file")).stderr(file);
-        let process = command.spawn().expect("the binary starts");
+        let process = Background::spawn(&mut command);
         let mut victim = Victim { process, address, log, calm_memory: 0 };
         until("the victim serves metrics", async || !victim.metrics().is_empty()).await;
         victim.calm_memory = victim.peak_memory();
@@ -489,7 +480,7 @@ impl Victim {
     }
 
     fn peak_memory(&self) -> u64 {
-        peak_memory(self.process.id())
+        peak_memory(self.process.0.id())
     }
 
     fn require_bounded_memory(&self) {
@@ -526,14 +517,6 @@ impl Victim {
             fs::read_to_string(&self.log).expect("a log").lines().any(is_warning)
         })
         .await;
-    }
-}
-
-impl Drop for Victim {
-    fn drop(&mut self) {
-        // An error means that the process has ended already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -13,10 +13,10 @@ use quorate_client::KeyValueClient;
 use quorate_client::internal::{Offence, offences};
 use quorate_core::types::{Nonce, ReplicaId};
 use quorate_message::{Parameters, PeerMessage};
+use quorate_net::Endpoint;
 use quorate_net::heartbeat::{self, ReplicaStanding};
 use quorate_net::hostile::{RawTls, Waste, client_hello, endless_handshake};
 use quorate_net::strangers::thread_cpu_time;
-use quorate_net::{ConnectionLimits, Endpoint};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
@@ -174,15 +174,11 @@ impl Target {
     }
 
     fn attack(&self, flood: Flood) -> Peer {
-        let config = self.cluster.config(3);
-        let own_address = config.listen_address().expect("an address");
-        let identity = config.keys().expect("valid keys").identity;
-        let replica = Endpoint::new(config.directory, identity, ConnectionLimits::default());
         let attacker = Attacker {
             flood,
-            replica: replica.expect("a listed key"),
+            replica: self.cluster.replica_endpoint(3),
             client: self.cluster.client_endpoint(1),
-            own_address,
+            own_address: self.cluster.config(3).listen_address().expect("an address"),
             victim: self.cluster.config(VICTIM.into()).listen_address().expect("an address"),
         };
         Peer::spawn(attacker.run())

@@ -1,13 +1,12 @@
 //! Two running copies of one replica, each with a disk of its own.
 
 use crate::support::{
-    Cluster, ReplicaProcesses, builder, copy_directory, frequent_checkpoints, replace_in_file,
-    start_processes, until,
+    Cluster, ReplicaProcesses, assert_has, builder, copy_directory, frequent_checkpoints,
+    replace_in_file, start_processes, status_at, until,
 };
 use quorate_client::KeyValueClient;
 use quorate_config::ports;
-use quorate_net::node_status::NodeStatus;
-use quorate_testkit::internal::{ProcessError, admin};
+use quorate_testkit::internal::ProcessError;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -101,9 +100,7 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
         let ProcessError::Ended { status, tail, .. } = ended else { panic!("{ended}") };
         println!("{tail}");
         assert_eq!(status.code(), NOT_VERIFIED, "{tail}");
-        for part in ["lost data", "two processes", "with --recover"] {
-            assert!(tail.contains(part), "{part}: {tail}");
-        }
+        assert_has(&tail, &["lost data", "two processes", "with --recover"]);
         std::fs::remove_dir_all(cluster.config(usize::from(TWIN)).data).expect("it exists");
         processes.start_with(TWIN, &["--recover"]).expect("the replica starts");
     }
@@ -148,11 +145,6 @@ async fn alternate(cluster: Arc<Cluster>, copies: [SocketAddr; 2]) {
         cluster.kit.network().redirect(TWIN, copy);
         tokio::time::sleep(TURN).await;
     }
-}
-
-/// The status at this address, if the replica answers.
-fn status_at(admin: SocketAddr) -> Option<NodeStatus> {
-    tokio::task::block_in_place(|| admin::status(admin)).ok()
 }
 
 /// Writes 20 keys, reads them, and returns the number of the last write.

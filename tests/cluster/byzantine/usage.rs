@@ -1,10 +1,11 @@
 //! What an attack costs its victim, and what the victim does about it.
 
-use crate::support::{ReplicaProcesses, until};
+use crate::support::{ReplicaProcesses, until_some};
 use quorate_testkit::internal::admin;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::task::block_in_place;
 
 /// Held by the test that runs. Several attacks at once would starve each other's replicas on a
 /// small machine.
@@ -18,14 +19,10 @@ pub fn sum_of(metrics: &str, series: &str) -> u64 {
 
 /// See [`sum_of`].
 pub async fn metric(processes: &ReplicaProcesses, replica: u16, series: &str) -> u64 {
-    let mut page = None;
-    until("the replica serves its metrics", async || {
-        page =
-            tokio::task::block_in_place(|| admin::get(processes.admin(replica), "/metrics")).ok();
-        page.is_some()
-    })
-    .await;
-    sum_of(&page.expect("awaited above").1, series)
+    let ask = || admin::get(processes.admin(replica), "/metrics").ok();
+    let (_, page) =
+        until_some("the replica serves its metrics", async || block_in_place(ask)).await;
+    sum_of(&page, series)
 }
 
 /// The CPU time that a replica has used.

@@ -1,8 +1,8 @@
 //! What a process believes of its cluster file (EP-9).
 
 use crate::support::{
-    Cluster, TEST_TIMEOUT, expect_exit, frequent_checkpoints, replace_in_file, start_processes,
-    until,
+    Cluster, TEST_TIMEOUT, cluster_of_processes, expect_exit, frequent_checkpoints,
+    replace_in_file, start_processes, until,
 };
 use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, FileFollower, keys};
@@ -104,8 +104,7 @@ fn outsider_cannot_add_members_to_a_cluster_file() {
 /// The founders have kept their keys, and continue epoch 0.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_founders_cannot_pose_as_the_cluster() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let founders = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, founders) = cluster_of_processes(frequent_checkpoints());
     let writer = cluster.client(0).await;
     for _ in 0..frequent_checkpoints().checkpoint_interval {
         writer.put(b"debt", b"0").await.expect("written");

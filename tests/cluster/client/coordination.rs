@@ -1,7 +1,8 @@
 //! Watches, leases and locks on a real cluster.
 
 use crate::support::{
-    Cluster, TEST_TIMEOUT, frequent_checkpoints, replica_processes, status_of, until, within,
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, frequent_checkpoints, replica_processes, status_of,
+    until, within,
 };
 use futures_core::Stream;
 use quorate_client::{Error, Item, KeyValueClient, Watch};
@@ -10,7 +11,6 @@ use quorate_config::{InitOptions, Ports};
 use quorate_kv::KvRefusal;
 use quorate_message::Parameters;
 use quorate_state::KeyRange;
-use quorate_testkit::internal::Processes;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -224,9 +224,7 @@ async fn lying_replica_forges_no_change_and_no_lock() {
     let cluster = Cluster::create_files_with(options);
     let mut processes = replica_processes(&cluster);
     processes.make_byzantine(DECEIVER, "client-deceiver");
-    for id in 0..4 {
-        processes.start(id).expect("the replica starts");
-    }
+    processes.start_all();
 
     // Replicas limit the CPU time of each client. Watches must not use up that of the locks.
     let mut watches = JoinSet::new();
@@ -314,7 +312,7 @@ async fn contend(
 }
 
 /// Kills the primary every ten seconds, and checks the memory of the largest replica.
-async fn kill_primaries(processes: &mut Processes, time: Duration) {
+async fn kill_primaries(processes: &mut ReplicaProcesses, time: Duration) {
     let begin = Instant::now();
     let mut memory = Vec::new();
     let mut rounds = tokio::time::interval(Duration::from_secs(10));
@@ -322,9 +320,7 @@ async fn kill_primaries(processes: &mut Processes, time: Duration) {
     rounds.tick().await;
     while begin.elapsed() < time {
         rounds.tick().await;
-        for id in processes.ids() {
-            processes.require_alive(id).expect("the replica runs");
-        }
+        processes.require_all_alive();
         let sizes = processes.ids().filter_map(|id| processes.process(id)).map(resident_memory);
         memory.push(sizes.max().expect("four replicas"));
         let mut primary = status_of(processes, DECEIVER).await.primary;

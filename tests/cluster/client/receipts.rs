@@ -1,7 +1,7 @@
 //! A third party verifies receipts with the stable API of the client, and no running replica.
 
 use crate::support::{
-    Cluster, ReplicaProcesses, expect_exit, frequent_checkpoints, start_processes, until_found,
+    Cluster, ReplicaProcesses, cluster_of_processes, expect_exit, frequent_checkpoints, until_found,
 };
 use quorate_client::verify::{Question, ReceiptVerifier, VerifyError};
 use quorate_core::types::{ReplicaId, Seq};
@@ -57,8 +57,7 @@ fn tamper(file: &[u8]) -> Vec<u8> {
 
 #[test]
 fn receipt_proves_only_what_was_executed() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let save = |name: &str, arguments: &[&str]| {
         let path = cluster.layout.directory.join(name);
         processes.run(&[arguments, &["--receipt", path.to_str().expect("UTF-8")]].concat());
@@ -106,8 +105,7 @@ fn receipt_proves_only_what_was_executed() {
 
 #[test]
 fn receipt_of_a_read_proves_the_latest_value() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     processes.expect(0, "put price 42");
     processes.expect(0, "put price 99");
     processes.expect(0, "get price --receipt read");
@@ -125,8 +123,7 @@ fn receipt_of_a_read_proves_the_latest_value() {
 
 #[test]
 fn command_exits_with_0_only_for_what_is_asked() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (_cluster, processes) = cluster_of_processes(frequent_checkpoints());
     processes.expect(0, "put invoice paid --receipt written");
     processes.expect(1, "put invoice paid --lease 7 --receipt refused");
     for (code, arguments) in [
@@ -168,8 +165,7 @@ fn name_of_a_file_cannot_pose_as_a_verdict() {
 /// A forger runs a cluster of its own, and supplies its cluster file along with what it has signed.
 #[test]
 fn cluster_file_counts_only_with_the_expected_id() {
-    let forger = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&forger, &[0, 1, 2, 3]);
+    let (forger, processes) = cluster_of_processes(frequent_checkpoints());
     processes.expect(0, "put invoice paid --receipt receipt");
     processes.expect(0, "ledger follow ledger --once");
     processes.expect(0, "snapshot save snapshot");

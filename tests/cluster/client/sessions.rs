@@ -1,12 +1,13 @@
 //! Many processes with the keys of one client.
 
-use crate::support::{Cluster, TEST_TIMEOUT, expect_exit, quorate, start_processes, until, within};
+use crate::support::{
+    Background, Cluster, TEST_TIMEOUT, cluster_of_processes, expect_exit, quorate, until, within,
+};
 use quorate_client::Error;
 use quorate_core::types::Span;
 use quorate_kv::{LeaseId, LeaseOperation};
 use quorate_message::Parameters;
 use quorate_state::SessionRefusal;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -30,22 +31,16 @@ fn client_files(directory: &Path) -> Vec<PathBuf> {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn commands_share_one_configuration_and_write_no_files() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(Parameters::default());
     let files = client_files(&cluster.layout.directory);
-    let mut watch = processes
-        .command(&["watch", "k", "--from-revision", "1"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the binary starts");
-    let mut lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines();
+    let mut watch = processes.command(&["watch", "k", "--from-revision", "1"]);
+    let (watch, mut lines) = Background::with_lines(&mut watch);
     // The second put runs while the watch is certainly connected.
     for value in ["one", "two"] {
         processes.expect(0, &format!("put k {value}"));
-        assert!(lines.next().expect("a change").expect("text").ends_with(value));
+        assert!(lines.next().expect("a change").ends_with(value));
     }
-    watch.kill().expect("it runs");
-    watch.wait().expect("it has ended");
+    drop(watch);
 
     let timeout = format!("{}s", TEST_TIMEOUT.as_secs());
     let mut lock = quorate();
@@ -108,9 +103,8 @@ async fn evicted_client_continues() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
     const COMMANDS: u64 = 40;
-    let cluster =
-        Cluster::create_files(Parameters { client_sessions: 12, ..Parameters::default() });
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) =
+        cluster_of_processes(Parameters { client_sessions: 12, ..Parameters::default() });
     let busy = cluster.client(0).await;
     let mut writes = 0;
     for turn in 0..COMMANDS {
@@ -142,8 +136,7 @@ async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
 /// process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_renewal_overtakes_data_that_is_held_back() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, _processes) = cluster_of_processes(Parameters::default());
     let limit = "client rights client-0 --allow rw: --max-rate 1 --admin-key keys/admin-0.key";
     expect_exit(&cluster.layout, 0, &format!("{limit} --config config/client-0.toml"));
     let client = cluster.client(0).await;

@@ -1,6 +1,6 @@
 //! What the streams of watches carry (RD-8, RD-12, RD-13).
 
-use crate::support::within;
+use crate::support::{connect, within};
 use quorate_client::{Action, KeyRange, KeyValueClient};
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::watch_client::WatchClient;
@@ -23,13 +23,11 @@ async fn counting_client(cluster: &Cluster) -> (KeyValueClient, impl Fn() -> usi
             counted.fetch_add(message.result_bytes(), Ordering::Relaxed);
         }
     });
-    let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
-    (client, move || total.load(Ordering::Relaxed))
+    (connect(builder).await, move || total.load(Ordering::Relaxed))
 }
 
 async fn writer(cluster: &Cluster) -> KeyValueClient {
-    let builder = cluster.client_builder(0).expect("a client");
-    KeyValueClient::new(builder.connect().await.expect("a configuration"))
+    connect(cluster.client_builder(0).expect("a client")).await
 }
 
 /// The deletion has eight previous values: three times the credit.
@@ -93,8 +91,7 @@ async fn gateway_fetches_previous_values_only_for_watches_that_want_them() {
     let cluster = Cluster::builder().clients(2).start().await.expect("a cluster");
     let writer = writer(&cluster).await;
     let (client, received) = counting_client(&cluster).await;
-    let id = cluster.client_builder(1).expect("a client").directory().cluster();
-    let gateway = Gateway::new(client, id, GatewayOptions::default());
+    let gateway = Gateway::new(client, cluster.layout().id, GatewayOptions::default());
     for (key, bytes) in [("plain", VALUE_BYTES), ("unwatched", VALUE_BYTES), ("wanted", 1_000)] {
         writer.put(key.as_bytes(), &vec![0; bytes]).await.expect("written");
     }
@@ -116,8 +113,7 @@ async fn short_watches_do_not_keep_a_large_revision_from_arriving() {
     let cluster = Cluster::builder().clients(2).start().await.expect("a cluster");
     let writer = writer(&cluster).await;
     let (client, received) = counting_client(&cluster).await;
-    let id = cluster.client_builder(1).expect("a client").directory().cluster();
-    let gateway = Gateway::new(client, id, GatewayOptions::default());
+    let gateway = Gateway::new(client, cluster.layout().id, GatewayOptions::default());
     for key in 0..20 {
         writer.put(&[b'a', key], &[key; VALUE_BYTES]).await.expect("written");
     }

@@ -1,7 +1,7 @@
 //! The offline commands, on the ledgers of real replicas in memory. There, a test chooses every
 //! batch.
 
-use crate::support::{Cluster, quorate};
+use crate::support::{Background, Cluster, quorate};
 use quorate_config::ClusterFile;
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::{ClientId, Digest, ReplicaId, Seq, Span, Timestamp};
@@ -17,8 +17,6 @@ use quorate_replica::ReplicaSettings;
 use quorate_state::{KeyRange, Owner, Rights};
 use serde_json::{Value, json};
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
 use tempfile::TempDir;
 use world::ledger::{Original, Recorder};
 use world::{R0, R2, R3, World, client_key, put};
@@ -311,11 +309,7 @@ fn forged_ledger_fails_before_its_operations_are_shown() {
         records[3] =
             LedgerRecord::Decided(cluster.any_committed(0, 4, batch.digest()), Some(batch));
     });
-    forge("prepared", "undecided", &|records| {
-        let batch = recorder.solo.batch(4);
-        records[3] =
-            LedgerRecord::Prepared(cluster.any_prepared(0, 4, batch.digest()), Some(batch));
-    });
+    forge("prepared", "undecided", &|records| records[3] = prepared(&recorder, 0, 4));
     auditor.text(7, "ledger verify .");
 
     // The quorum that signed a wrong state is named, although that ledger is invalid.
@@ -345,13 +339,12 @@ fn show_follows_a_growing_ledger() {
     let auditor = Auditor::of(&recorder.solo);
     auditor.store("ledger", &recorder.records[..1]);
     let mut command = auditor.command("ledger show ledger --follow -o json");
-    let mut child = command.stdout(Stdio::piped()).spawn().expect("the binary starts");
-    let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    let (_show, lines) = Background::with_lines(&mut command);
     let mut entries = lines.map_while(|line| serde_json::from_str::<Value>(&line).ok());
     let mut seen: Vec<Value> = entries.by_ref().take(2).collect();
     auditor.store("ledger", &recorder.records[1..]);
     seen.extend(entries.take(9));
-    child.kill().and_then(|()| child.wait()).expect("a child of this test");
+
     let numbers: Vec<u64> =
         column(&seen, "/seq").as_array().into_iter().flatten().filter_map(Value::as_u64).collect();
     assert_eq!(numbers, [1, 2, 3, 4, 5, 6, 7, 8, 9]);
@@ -396,10 +389,7 @@ fn snapshot_is_valid_only_as_it_was_written() {
     assert!(verify(4, &encode(&inner_gap)).contains("at most one state"));
     assert!(restore(4, "").contains("at most one state"));
     let disk = |numbers: &[u64]| {
-        let prepared = numbers.iter().map(|seq| {
-            let batch = recorder.solo.batch(*seq);
-            LedgerRecord::Prepared(recorder.solo.any_prepared(0, *seq, batch.digest()), Some(batch))
-        });
+        let prepared = numbers.iter().map(|seq| prepared(&recorder, 0, *seq));
         encode_as(LedgerFileKind::Disk, &[recorder.state(), prepared.collect()].concat())
     };
     assert!(verify(0, &disk(&[9, 10])).contains("prepared batches: 2"));

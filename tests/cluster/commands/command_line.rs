@@ -1,22 +1,24 @@
 //! The binary: its client commands, its exit codes, and nodes as processes.
 
 use crate::support::{
-    Cluster, connect, expect_exit, frequent_checkpoints, quorate, start_processes, until_found,
+    Background, Cluster, cluster_of_processes, connect, expect_exit, frequent_checkpoints, quorate,
+    start_processes, until_found,
 };
 use quorate_client::ClientBuilder;
 use quorate_message::Parameters;
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
+
+/// The exit code and the standard output.
+fn code_and_text(output: Output) -> (Option<i32>, String) {
+    (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+}
 
 #[test]
 fn client_commands_return_results_and_exit_codes() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let run = |arguments: &[&str]| {
-        let output = processes.run(arguments);
-        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
-    };
+    let (_cluster, mut processes) = cluster_of_processes(Parameters::default());
+    let run = |arguments: &[&str]| code_and_text(processes.run(arguments));
     assert_eq!(run(&["put", "greeting", "hello"]), (Some(0), "written at revision 2\n".to_owned()));
     assert_eq!(run(&["get", "greeting"]), (Some(0), "hello".to_owned()));
     assert_eq!(run(&["get", "nothing"]).0, Some(1));
@@ -48,8 +50,7 @@ fn client_commands_return_results_and_exit_codes() {
 
 #[test]
 fn commands_accept_keys_and_values_of_any_bytes() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (_cluster, processes) = cluster_of_processes(Parameters::default());
     let directory = tempfile::tempdir().expect("a directory");
     let value = directory.path().join("value");
     std::fs::write(&value, b"\0value\xff").expect("a writable disk");
@@ -88,12 +89,8 @@ fn rejects_missing_or_ambiguous_keys_and_values() {
 
 #[test]
 fn transaction_changes_several_keys_and_history_can_be_read_until_it_is_deleted() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let run = |arguments: &[&str]| {
-        let output = processes.run(arguments);
-        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
-    };
+    let (_cluster, processes) = cluster_of_processes(Parameters::default());
+    let run = |arguments: &[&str]| code_and_text(processes.run(arguments));
     let take =
         ["txn", "if absent leader", "put leader host-1", "put epoch 7", "else", "get leader"];
     assert_eq!(run(&take), (Some(0), "revision 2\nwritten\nwritten\n".to_owned()));
@@ -128,12 +125,9 @@ async fn watch_prints_large_previous_value_or_says_that_it_is_lost() {
     watch
         .args(["watch", "--from-revision", "3", "-o", "json", "--config"])
         .arg(&cluster.layout.clients[1]);
-    let mut watch = watch.stdout(Stdio::piped()).spawn().expect("the binary starts");
-    let lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines().take(2);
+    let (_watch, lines) = Background::with_lines(&mut watch);
     let parse = |line: String| serde_json::from_str(&line).expect("an object");
-    let changes: Vec<serde_json::Value> = lines.map_while(Result::ok).map(parse).collect();
-    watch.kill().expect("it runs");
-    watch.wait().expect("it has ended");
+    let changes: Vec<serde_json::Value> = lines.take(2).map(parse).collect();
     assert!(changes[0]["previous_hex"].is_null() && changes[0]["is_previous_lost"] == true);
     assert!(changes[1]["previous_hex"] == "bb".repeat(600_000));
 }
@@ -160,19 +154,10 @@ fn get_list_and_watch_name_the_writer() {
     let lease = run(1, "lease grant 1h");
     run(1, &format!("put b y --lease {}", lease.trim()));
     run(0, &format!("lease revoke {}", lease.trim()));
-    let mut watch = command(0, "watch --from-revision 2 --writer")
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the binary starts");
-    let lines: Vec<String> = BufReader::new(watch.stdout.take().expect("a pipe"))
-        .lines()
-        .take(4)
-        .map_while(Result::ok)
-        .collect();
-    watch.kill().expect("it runs");
-    watch.wait().expect("it has ended");
+    let (_watch, lines) =
+        Background::with_lines(&mut command(0, "watch --from-revision 2 --writer"));
     assert_eq!(
-        lines,
+        Vec::from_iter(lines.take(4)),
         ["2 client-1 put a x", "3 client-0 del a", "4 client-1 put b y", "5 client-0 del b"]
     );
 }
@@ -182,20 +167,13 @@ fn get_list_and_watch_name_the_writer() {
 fn changes_are_watched_and_locks_and_leases_end() {
     let cluster = Cluster::create_files_for_clients(3);
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
-    let run = |arguments: &[&str]| {
-        let output = processes.run(arguments);
-        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
-    };
+    let run = |arguments: &[&str]| code_and_text(processes.run(arguments));
     assert_eq!(run(&["put", "a/1", "x"]).0, Some(0));
     assert_eq!(run(&["del", "a/1"]).0, Some(0));
     let config = cluster.layout.clients[1].display().to_string();
-    let mut watch = quorate()
-        .args(["watch", "a/", "--from-revision", "2", "--config", &config])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the binary starts");
-    let mut lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines();
-    let mut line = || lines.next().expect("a change").expect("text");
+    let watch = ["watch", "a/", "--from-revision", "2", "--config", &config];
+    let (watch, mut lines) = Background::with_lines(quorate().args(watch));
+    let mut line = || lines.next().expect("a change");
     assert_eq!((line(), line()), ("2 put a/1 x".to_owned(), "3 del a/1".to_owned()));
     until_found("the status counts the watch", || {
         let status: serde_json::Value =
@@ -211,13 +189,11 @@ fn changes_are_watched_and_locks_and_leases_end() {
     assert!(run(&["lease", "show", lease.trim()]).1.ends_with("a/2\n"));
     assert_eq!(run(&["lease", "revoke", lease.trim()]).0, Some(0));
     assert_eq!(line(), "5 del a/2");
-    watch.kill().expect("it runs");
-    watch.wait().expect("it has ended");
+    drop(watch);
 
     let shell = |script: &str| {
         let arguments = ["lock", "backup", "--config", &config, "--", "sh", "-c", script];
-        let output = quorate().args(arguments).output().expect("the binary starts");
-        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+        code_and_text(quorate().args(arguments).output().expect("the binary starts"))
     };
     assert_eq!(shell("echo $QUORATE_TOKEN"), (Some(0), "6\n".to_owned()));
     assert_eq!(shell("exit 9").0, Some(9));
@@ -225,14 +201,10 @@ fn changes_are_watched_and_locks_and_leases_end() {
     assert_eq!(shell("setsid sh -c 'sleep 2; echo late' & exit 0"), (Some(0), String::new()));
     assert_eq!(run(&["get", "--prefix", "backup"]).1.lines().count(), 1, "only the header");
     assert_eq!(run(&["elect", "backup"]), (Some(1), String::new()));
-    let mut holders = quorate()
-        .args(["elect", "backup", "--follow", "-o", "json", "--config", &config])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the binary starts");
-    let mut lines = BufReader::new(holders.stdout.take().expect("a pipe")).lines();
+    let follow = ["elect", "backup", "--follow", "-o", "json", "--config", &config];
+    let (_holders, mut lines) = Background::with_lines(quorate().args(follow));
     let mut holder = || {
-        let line = lines.next().expect("a holder").expect("text");
+        let line = lines.next().expect("a holder");
         serde_json::from_str::<serde_json::Value>(&line).expect("JSON")["value"].clone()
     };
     assert_eq!(holder(), serde_json::Value::Null);
@@ -263,15 +235,12 @@ fn changes_are_watched_and_locks_and_leases_end() {
     assert_eq!(lock.wait().expect("it ends").code(), Some(128 + 15));
     assert_eq!(output.read_line(&mut String::new()).expect("all copies of the pipe are closed"), 0);
     assert_eq!(holder(), serde_json::Value::Null);
-    holders.kill().expect("it runs");
-    holders.wait().expect("it has ended");
 }
 
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn leader_resigns_on_signal_and_commands_end_with_their_lease() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(Parameters::default());
     let run =
         |arguments: &[&str]| String::from_utf8(processes.run(arguments).stdout).expect("text");
     // Starts a command of another client, and waits for its first line or its end.
@@ -310,8 +279,7 @@ fn leader_resigns_on_signal_and_commands_end_with_their_lease() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn no_fatal_signal_leaves_the_command_running_without_its_lock() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, _processes) = cluster_of_processes(Parameters::default());
     // The loop ends with its parent, so that a failure closes the pipe.
     let script = "for s in USR1 USR2 ALRM TERM; do trap \"echo $s\" $s; done; \
                   echo $$; while kill -0 $PPID; do sleep 0.05; done";
@@ -356,8 +324,7 @@ fn rejects_options_that_do_not_apply() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn dead_machine_is_replaced_in_three_commands() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(frequent_checkpoints());
     assert!(processes.run(&["put", "a", "1"]).status.success());
     processes.kill(3);
 
@@ -389,14 +356,11 @@ fn dead_machine_is_replaced_in_three_commands() {
             quorate_testkit::internal::admin::get(processes.admin(0), "/metrics").ok()?;
         metrics.lines().any(|line| line == "quorate_change_in_progress 1").then_some(())
     });
-    let mut added = quorate()
-        .args(["node", "--until-stdin-closes", "--config"])
-        .arg(format!("{new}/config/replica.toml"))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("the binary starts");
+    let mut node = quorate();
+    node.args(["node", "--until-stdin-closes", "--config"]);
+    node.arg(format!("{new}/config/replica.toml"));
+    node.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    let _added = Background::spawn(&mut node);
 
     let members = until_found("the next epoch", || {
         let listed = processes.run(&["member", "list", "-o", "json"]);
@@ -410,16 +374,13 @@ fn dead_machine_is_replaced_in_three_commands() {
     processes.kill(0);
     assert!(processes.run(&["put", "b", "2"]).status.success());
     assert_eq!(processes.run(&["get", "a"]).stdout, b"1");
-    added.kill().expect("it runs");
-    added.wait().expect("it has ended");
 }
 
 /// The commands of "Other changes" in docs/guides/members.md.
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn change_needs_both_of_two_administrators() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let show = || processes.json("config show");
     let in_epoch = |epoch: u64| {
         until_found("the next epoch", || Some(show()).filter(|shown| shown["epoch"] == epoch))
@@ -498,8 +459,7 @@ fn change_needs_both_of_two_administrators() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn client_is_added_gets_new_keys_and_is_revoked() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let path = |name: &str| cluster.layout.directory.join(name).display().to_string();
     let admin_key = cluster.layout.admins[0].display().to_string();
     let manage = |arguments: &[&str]| {
@@ -568,8 +528,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn added_client_revokes_itself_and_no_other() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let new = expect_exit(
         &cluster.layout,
         0,
@@ -595,28 +554,20 @@ fn added_client_revokes_itself_and_no_other() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn new_client_is_not_told_that_it_is_unlisted_after_restart() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
     processes
         .expect(0, "client add billing --dir billing --allow rw: --admin-key keys/admin-0.key");
-    for id in 0..4 {
-        processes.kill(id);
-    }
-    for id in 0..2 {
-        processes.start(id).expect("the replica starts");
-    }
+    processes.kill_all();
+    processes.start_each(&[0, 1]);
     let put = "put key value --config billing/config/billing.toml --timeout";
     expect_exit(&cluster.layout, 3, &format!("{put} 2s"));
-    for id in 2..4 {
-        processes.start(id).expect("the replica starts");
-    }
+    processes.start_each(&[2, 3]);
     expect_exit(&cluster.layout, 0, &format!("{put} 300s"));
 }
 
 #[test]
 fn limited_client_is_refused_beyond_its_rights() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let manage =
         |line: &str| processes.expect(0, &format!("client {line} --admin-key keys/admin-0.key"));
     let billing = |code, line: &str| {
@@ -626,10 +577,7 @@ fn limited_client_is_refused_beyond_its_rights() {
     manage("add billing --dir billing --allow rw:b/ --max-bytes 1000");
     // A replica that lags would refuse the new client.
     let added = processes.json("put other value")["seq"].as_u64().expect("a number");
-    for id in processes.ids() {
-        let status = || quorate_testkit::internal::admin::status(processes.admin(id)).ok();
-        until_found("a replica catches up", || status().filter(|status| status.executed >= added));
-    }
+    processes.wait_until_executed(added);
     let value = "x".repeat(500);
     billing(0, &format!("put b/1 {value}"));
     assert!(billing(1, &format!("put b/2 {value}")).contains("would exceed 1000 bytes"));
@@ -648,8 +596,7 @@ fn limited_client_is_refused_beyond_its_rights() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn client_gets_new_keys_under_load_without_failed_write() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let path = |name: &str| cluster.layout.directory.join(name).display().to_string();
     let admin_key = cluster.layout.admins[0].display().to_string();
     let manage = |command: &[&str], directory: &str| {
@@ -689,8 +636,7 @@ fn client_gets_new_keys_under_load_without_failed_write() {
 #[ignore = "slow: CI runs it in a release build"]
 fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
     const EPOCHS: u64 = 12;
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let path = |path: &std::path::Path| path.display().to_string();
     let receipt = |name: &str| path(&cluster.layout.directory.join(name));
     let put = |key: &str, name: &str| {
@@ -765,15 +711,14 @@ fn keep_alive_keeps_trying_during_outage() {
     let mut command = quorate();
     command.args(["lease", "keep-alive", "7", "--timeout", "100ms", "--config"]);
     command.arg(&cluster.layout.clients[0]).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the binary starts");
-    let attempts = BufReader::new(child.stderr.take().expect("a pipe"))
+    let mut child = Background::spawn(&mut command);
+    let attempts = BufReader::new(child.0.stderr.take().expect("a pipe"))
         .lines()
         .map_while(Result::ok)
         .filter(|line| line.contains("trying again"))
         .take(2)
         .count();
-    child.kill().expect("it runs");
-    child.wait().expect("it has ended");
+
     assert_eq!(attempts, 2);
 }
 
@@ -831,8 +776,7 @@ fn config_check_reports_as_text_and_json() {
     let check = |more: &[&str]| {
         let mut command = quorate();
         command.args(["config", "check"]).args(&cluster.layout.replicas).args(more);
-        let output = command.output().expect("the binary starts");
-        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+        code_and_text(command.output().expect("the binary starts"))
     };
     let (code, report) = check(&[]);
     assert_eq!((code, report.lines().count()), (Some(0), 4), "{report}");
@@ -864,8 +808,8 @@ fn node_raises_its_limit_of_open_files() {
     command.args(["-c", "ulimit -Sn 256 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_quorate")]);
     command.args(["node", "--config"]).arg(&cluster.layout.replicas[0]);
     command.env_remove("QUORATE_CONFIG").stdout(Stdio::null()).stderr(Stdio::null());
-    let mut child = command.spawn().expect("the binary starts");
-    let limits = format!("/proc/{}/limits", child.id());
+    let child = Background::spawn(&mut command);
+    let limits = format!("/proc/{}/limits", child.0.id());
     until_found("its soft limit is its hard limit", || {
         let limits = std::fs::read_to_string(&limits).expect("the replica runs");
         let files: Vec<&str> = limits
@@ -876,8 +820,6 @@ fn node_raises_its_limit_of_open_files() {
             .collect();
         (files[0] == files[1]).then_some(())
     });
-    child.kill().expect("a process of this test");
-    child.wait().expect("the process ends");
 }
 
 /// The first of these is an option of etcdctl. Under a policy, such a value could stay for ever.

@@ -1,6 +1,8 @@
 //! Habits from etcdctl, and advice for common mistakes.
 
-use crate::support::{Cluster, expect_exit, frequent_checkpoints, quorate, replace_in_file};
+use crate::support::{
+    Cluster, expect_exit, frequent_checkpoints, quorate, replace_in_file, run_in,
+};
 use quorate_testkit::internal::admin;
 use std::fs::{self, File};
 use tokio::task::block_in_place;
@@ -51,11 +53,7 @@ async fn wrong_party_and_wrong_signing_key_are_named() {
 fn common_mistakes_get_advice() {
     let Cluster { layout, .. } = &Cluster::create_files(frequent_checkpoints());
     let has = |code, line: &str, text: &str| {
-        let output = quorate()
-            .current_dir(&layout.directory)
-            .args(line.split(' '))
-            .output()
-            .expect("the binary starts");
+        let output = run_in(&layout.directory, line);
         let printed =
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert_eq!(output.status.code(), Some(code), "{printed}");
@@ -88,9 +86,7 @@ fn common_mistakes_get_advice() {
 fn text_from_a_file_sends_no_commands_to_a_terminal() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let run = |line: &str| {
-        let mut command = quorate();
-        let output = command.current_dir(&directory).args(line.split(' ')).output();
-        let output = output.expect("the binary starts");
+        let output = run_in(directory.path(), line);
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
         assert!(!printed.contains(['\x1b', '\r', '\u{202e}']), "{printed:?}");
         (output.status.code(), printed)

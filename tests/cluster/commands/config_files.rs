@@ -10,9 +10,17 @@ use quorate_node::internal::{LogSettings, ReplicaConfig, StorageSettings};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::Path;
+use tempfile::TempDir;
 
 fn options(directory: &Path) -> InitOptions {
     InitOptions { directory: directory.join("cluster"), ..InitOptions::default() }
+}
+
+/// The files of `init`, which last as long as the directory.
+fn new_cluster() -> (TempDir, Layout) {
+    let directory = tempfile::tempdir().expect("a directory");
+    let layout = init(&options(directory.path())).expect("a new cluster");
+    (directory, layout)
 }
 
 fn set_mode(path: &Path, mode: u32) {
@@ -27,8 +35,7 @@ fn replace(path: &Path, from: &str, to: &str) {
 
 #[test]
 fn files_from_init_load_with_their_keys_and_defaults() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     let cluster = ClusterFile::load(&layout.cluster).expect("the file just written");
     assert_eq!(cluster.id(), layout.id);
     assert_eq!(cluster.parameters, Parameters::default());
@@ -108,8 +115,7 @@ fn init_refuses_invalid_options() {
 
 #[test]
 fn cluster_id_covers_everything_but_the_addresses() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     let cluster = ClusterFile::load(&layout.cluster).expect("the file just written");
     let changes_id = |change: fn(&mut ClusterFile)| {
         let mut other = cluster.clone();
@@ -135,8 +141,7 @@ fn cluster_id_covers_everything_but_the_addresses() {
 
 #[test]
 fn invalid_cluster_file_is_refused_with_an_explanation() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     let text = fs::read_to_string(&layout.cluster).expect("a file");
     let cluster = ClusterFile::load(&layout.cluster).expect("the file just written");
     let key = |id: usize| cluster.replicas[id].key.to_string();
@@ -178,8 +183,7 @@ fn invalid_cluster_file_is_refused_with_an_explanation() {
 
 #[test]
 fn invalid_replica_or_client_file_is_refused_with_an_explanation() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     let mistakes = [
         ("id = 0", "id = 4", "replica 4 is not in"),
         ("\"cluster.toml\"", "\"nowhere.toml\"", "cannot read"),
@@ -212,8 +216,7 @@ fn invalid_replica_or_client_file_is_refused_with_an_explanation() {
 /// The log filter would take an unknown word for the name of a module, and log nothing.
 #[test]
 fn unknown_log_level_is_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     let path = &layout.replicas[0];
     let text = fs::read_to_string(path).expect("a file");
     let with = |level: &str| {
@@ -232,8 +235,7 @@ fn unknown_log_level_is_refused() {
 
 #[test]
 fn data_directory_inside_keys_or_configuration_is_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     symlink("keys", layout.directory.join("link")).expect("a new link");
     let path = &layout.replicas[0];
     let text = fs::read_to_string(path).expect("a file");
@@ -252,8 +254,7 @@ fn data_directory_inside_keys_or_configuration_is_refused() {
 
 #[test]
 fn admin_address_that_overlaps_the_listen_address_is_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     let path = &layout.replicas[0];
     let text = fs::read_to_string(path).expect("a file");
     let with = |listen: &str, admin: &str| {
@@ -271,8 +272,7 @@ fn admin_address_that_overlaps_the_listen_address_is_refused() {
 
 #[test]
 fn commented_settings_are_valid_and_show_the_defaults() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     let uncomment = |path: &Path| {
         let text = fs::read_to_string(path).expect("a file");
         let lines = text.lines().map(|line| match line.strip_prefix("# ") {
@@ -359,8 +359,7 @@ fn examples_load_with_new_keys() {
 #[test]
 #[ignore = "needs root, to give a directory to another user"]
 fn keys_of_another_user_are_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     chown(layout.directory.join("keys"), Some(65_534), None).expect("the test runs as root");
     let keys = ReplicaConfig::load(&layout.replicas[0]).expect("a good file").keys();
     assert!(matches!(keys, Err(KeyError::OtherOwner { owner: 65_534, .. })));
@@ -368,8 +367,7 @@ fn keys_of_another_user_are_refused() {
 
 #[test]
 fn keys_that_others_can_access_are_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (directory, layout) = new_cluster();
     let keys = layout.directory.join("keys");
     let key = keys.join("replica-0-tls.key");
     let loaded = || ReplicaConfig::load(&layout.replicas[0]).expect("a good file").keys();
@@ -419,8 +417,7 @@ fn keys_that_others_can_access_are_refused() {
 
 #[test]
 fn pipes_devices_and_directories_are_refused_at_once() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (directory, layout) = new_cluster();
     let pipe = directory.path().join("pipe");
     assert!(
         std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs").success()
@@ -442,8 +439,7 @@ fn pipes_devices_and_directories_are_refused_at_once() {
 
 #[test]
 fn keys_that_differ_from_the_cluster_file_are_refused() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     let keys = layout.directory.join("keys");
     let swap = |first: &str, second: &str| {
         let first = keys.join(first);
@@ -476,8 +472,7 @@ fn keys_that_differ_from_the_cluster_file_are_refused() {
 
 #[test]
 fn detects_the_kind_of_each_file() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (directory, layout) = new_cluster();
     let check =
         |code, file: &Path| expect_exit(&layout, code, &format!("config check {}", file.display()));
     assert!(check(0, &layout.cluster).contains("4 replicas"));
@@ -492,8 +487,7 @@ fn detects_the_kind_of_each_file() {
 
 #[test]
 fn file_of_another_kind_or_with_a_misspelled_setting_is_explained_in_one_line() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let layout = init(&options(directory.path())).expect("a new cluster");
+    let (_directory, layout) = new_cluster();
     let error = ClientConfig::load(&layout.replicas[0]).expect_err("a replica's file").to_string();
     let complaint = "is the file of a replica, but the file of a client is needed";
     assert!(error.contains(complaint), "{error}");

@@ -1,10 +1,8 @@
 //! What one command prints, another accepts, and the global options work in every position.
 
-use crate::support::{Cluster, expect_exit, start_processes};
+use crate::support::{Background, Cluster, cluster_of_processes, expect_exit};
 use quorate_message::Parameters;
 use serde_json::Value;
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
 
 const CONFIG: &str = "--config config/client-0.toml";
 
@@ -16,8 +14,7 @@ fn first_object(cluster: &Cluster, line: &str) -> Value {
 
 #[test]
 fn lease_id_of_every_command_is_accepted_by_revoke() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(Parameters::default());
     let run = |line: &str| first_object(&cluster, line);
     let granted = run("lease grant 1h");
     let lease = granted["lease"].as_str().expect("a string, which JavaScript cannot round");
@@ -36,14 +33,10 @@ fn lease_id_of_every_command_is_accepted_by_revoke() {
         assert_eq!(run(line).pointer(pointer), Some(&granted["lease"]), "{line}");
     }
 
-    let mut watch = processes
-        .command(&["watch", "--from-revision", "2", "-o", "json"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the binary starts");
-    let line = BufReader::new(watch.stdout.take().expect("a pipe")).lines().next();
-    watch.kill().and_then(|()| watch.wait()).expect("the watch stops");
-    let event: Value = serde_json::from_str(&line.expect("an event").expect("text")).expect("JSON");
+    let mut watch = processes.command(&["watch", "--from-revision", "2", "-o", "json"]);
+    let (watch, mut lines) = Background::with_lines(&mut watch);
+    let event: Value = serde_json::from_str(&lines.next().expect("an event")).expect("JSON");
+    drop(watch);
     assert_eq!(event["lease"], lease);
 
     assert_eq!(run(&format!("lease revoke {lease}"))["keys"][0]["key"], "k");
@@ -52,8 +45,7 @@ fn lease_id_of_every_command_is_accepted_by_revoke() {
 
 #[test]
 fn printed_times_and_keys_are_accepted_as_bounds() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, _processes) = cluster_of_processes(Parameters::default());
     let run = |line: &str| first_object(&cluster, line);
     run("put a 1");
     run("put b 2 --receipt receipt");
@@ -66,8 +58,7 @@ fn printed_times_and_keys_are_accepted_as_bounds() {
 
 #[test]
 fn global_options_work_before_between_and_after_subcommands() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, _processes) = cluster_of_processes(Parameters::default());
     let all = format!("{CONFIG} -o json --timeout 1m");
     for line in [
         format!("{all} lease list"),

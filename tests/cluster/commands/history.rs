@@ -1,6 +1,6 @@
 //! `quorate history`: its pages, and what it says that it leaves out.
 
-use crate::support::{Cluster, frequent_checkpoints, start_processes};
+use crate::support::{assert_has, cluster_of_processes, frequent_checkpoints};
 use quorate_message::Parameters;
 use serde_json::{Value, json};
 
@@ -8,8 +8,7 @@ use serde_json::{Value, json};
 async fn history_spans_pages_and_never_passes_a_part_as_the_whole() {
     // A page then has six changes.
     let parameters = Parameters { result_bytes: 8 << 10, ..frequent_checkpoints() };
-    let cluster = Cluster::create_files(parameters);
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(parameters);
     let client = cluster.client(0).await;
     for _ in 0..7 {
         client.put("k", "v").await.expect("a quorum");
@@ -29,9 +28,7 @@ async fn history_spans_pages_and_never_passes_a_part_as_the_whole() {
     require("--limit 7", json!([9, 8, 7, 6, 5, 4, 3]), false);
     require("--revision 3", json!([3, 2]), false);
     let page = processes.expect(0, "history k --receipt k.receipt");
-    for part in ["(deleted)", "The key is absent", "continue with --revision 3"] {
-        assert!(page.contains(part), "{page}");
-    }
+    assert_has(&page, &["(deleted)", "The key is absent", "continue with --revision 3"]);
 
     client.compact(8).await.expect("a quorum");
     assert!(require("--limit 9", json!([9, 8, 7, null]), false).contains("\"gap\""));

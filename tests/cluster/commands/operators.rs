@@ -1,11 +1,10 @@
 //! Commands for operators: status, evidence and receipts, also with `-o json`.
 
-use crate::support::{TEST_TIMEOUT, frequent_checkpoints, until_found};
+use crate::support::{ReplicaProcesses, TEST_TIMEOUT, frequent_checkpoints, until_found};
 use quorate_config as config;
 use quorate_config::ports;
 use quorate_config::{InitOptions, Ports};
 use quorate_testkit::Cluster;
-use quorate_testkit::internal::Processes;
 use serde_json::Value;
 #[cfg(target_os = "linux")]
 use std::fs::File;
@@ -338,7 +337,7 @@ fn directory() -> TempDir {
 }
 
 /// Starts four replicas, of which some have a byzantine behaviour, and waits until they serve.
-fn processes(directory: &TempDir, byzantine: &[(u16, &str)]) -> Processes {
+fn processes(directory: &TempDir, byzantine: &[(u16, &str)]) -> ReplicaProcesses {
     let options = InitOptions {
         directory: directory.path().join("cluster"),
         ports: Ports::Given(ports::free(4)),
@@ -346,13 +345,11 @@ fn processes(directory: &TempDir, byzantine: &[(u16, &str)]) -> Processes {
         ..InitOptions::default()
     };
     let layout = config::init(&options).expect("an empty directory");
-    let mut processes = Processes::new(PROGRAM.into(), layout).expect("valid files");
+    let mut processes = ReplicaProcesses::new(PROGRAM, layout);
     for (id, behaviour) in byzantine {
         processes.make_byzantine(*id, behaviour);
     }
-    for id in processes.ids() {
-        processes.start(id).expect("the replica starts");
-    }
+    processes.start_all();
     for id in processes.ids() {
         processes.wait_ready(id, TEST_TIMEOUT).expect("the replica serves");
     }

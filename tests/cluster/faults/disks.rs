@@ -1,15 +1,17 @@
 //! Damaged, lost, old, foreign and full disks. The node must end with an exit code and a message
 //! that give advice.
 
+#[cfg(target_os = "linux")]
+use crate::operation::health::{wait_for_page, wait_for_status};
 use crate::support::{
-    Cluster, ReplicaProcesses, TEST_TIMEOUT, copy_directory, frequent_checkpoints, replace_in_file,
-    replica_processes, status_of, until, within,
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, assert_has, copy_directory, frequent_checkpoints,
+    replace_in_file, replica_processes, status_at, status_of, until, until_some, within,
 };
 use quorate_client::KeyValueClient;
 use quorate_core::types::ReplicaId;
 #[cfg(target_os = "linux")]
 use quorate_node::{DiskProblem, RunState};
-use quorate_testkit::internal::{ProcessError, Processes, admin};
+use quorate_testkit::internal::ProcessError;
 #[cfg(target_os = "linux")]
 use rustix::process::{Pid, Resource, Rlimit};
 use std::fs;
@@ -30,6 +32,8 @@ const NOT_VERIFIED: Option<i32> = Some(4);
 /// Exit code: a restart may help.
 #[cfg(target_os = "linux")]
 const TEMPORARY: Option<i32> = Some(8);
+
+const SMALL_SEGMENTS: &str = "[testing]\nsegment_bytes = 65536\n[storage]";
 
 /// S1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,12 +70,10 @@ async fn node_refuses_its_keys_without_the_current_log() {
 
     fs::remove_dir_all(&log).expect("it exists");
     fs::remove_file(scenario.data().join("states.redb")).expect("it exists");
-    let (code, message) = scenario.start_and_fail().await;
-    assert!(code == LOCAL && message.contains("voting-keys holds keys"), "{message}");
+    scenario.start_and_fail(LOCAL, &["voting-keys holds keys"]).await;
 
     fs::rename(&backup, &log).expect("the new log is empty");
-    let (code, message) = scenario.start_and_fail().await;
-    assert!(code == LOCAL && message.contains("is an old copy"), "{message}");
+    scenario.start_and_fail(LOCAL, &["is an old copy"]).await;
 }
 
 /// EP-2: beside such a file, a lost disk would look like a first start.
@@ -84,15 +86,12 @@ async fn replica_votes_only_after_its_first_key_is_gone() {
     let processes = started_by(&cluster, "read-only", &WITH_READ_ONLY_KEYS.replace("KEYS", &keys));
     let client = cluster.client(0).await;
     let mut scenario = Scenario { cluster, processes, client };
-    for id in 0..FAULTY {
-        scenario.processes.start(id).expect("the replica starts");
-    }
+    scenario.processes.start_each(&[0, 1, 2]);
     scenario.write(1).await;
 
     // A restart changes nothing, although the data directory has the key by then.
     for _ in 0..2 {
-        let (code, message) = scenario.start_and_fail().await;
-        assert!(code == LOCAL && message.contains("Remove the file"), "{message}");
+        scenario.start_and_fail(LOCAL, &["Remove the file"]).await;
     }
 
     fs::remove_file(key).expect("it is read-only only for the replica");
@@ -110,14 +109,11 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     let segment = scenario.segments().remove(0);
     let bytes = fs::read(&segment).expect("the file exists");
     flip(&segment, bytes.iter().rposition(|byte| *byte != 0).expect("records"));
-    let (code, message) = scenario.start_and_fail().await;
-    assert_eq!(code, LOCAL, "{message}");
     let name = segment.display().to_string();
-    for part in [name.as_str(), "is damaged at byte", "with --recover"] {
-        assert!(message.contains(part), "{part}: {message}");
-    }
+    scenario.start_and_fail(LOCAL, &[&name, "is damaged at byte", "with --recover"]).await;
     scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
-    assert_eq!(scenario.wait_until_ended().await.0, LOCAL, "damaged data is not discarded");
+    // Damaged data is not discarded.
+    scenario.wait_until_ended(LOCAL, &[]).await;
     scenario.recover().await;
 
     // The same command line keeps an intact disk, and its voting key.
@@ -132,12 +128,8 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     scenario.processes.terminate(FAULTY);
     let segment = scenario.segments().pop().expect("a log file");
     fs::remove_file(&segment).expect("the file exists");
-    let (code, message) = scenario.start_and_fail().await;
-    assert_eq!(code, LOCAL, "{message}");
     let name = segment.display().to_string();
-    for part in [name.as_str(), "is missing", "with --recover"] {
-        assert!(message.contains(part), "{part}: {message}");
-    }
+    scenario.start_and_fail(LOCAL, &[&name, "is missing", "with --recover"]).await;
     scenario.recover().await;
 }
 
@@ -183,19 +175,12 @@ async fn node_refuses_old_backup_or_empty_disk() {
     scenario.processes.kill(FAULTY);
     fs::remove_dir_all(&data).expect("the directory exists");
     copy_directory(&backup, &data);
-    let (code, message) = scenario.start_and_fail().await;
-    assert_eq!(code, NOT_VERIFIED, "{message}");
-    assert!(message.contains("lost data"), "{message}");
-    assert!(message.contains("with --recover"), "{message}");
+    scenario.start_and_fail(NOT_VERIFIED, &["lost data", "with --recover"]).await;
     scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
-    let (code, message) = scenario.wait_until_ended().await;
-    assert_eq!(code, NOT_VERIFIED, "{message}");
-    assert!(message.contains("an earlier start found"), "{message}");
+    scenario.wait_until_ended(NOT_VERIFIED, &["an earlier start found"]).await;
 
     fs::remove_dir_all(&data).expect("the directory exists");
-    let (code, message) = scenario.start_and_fail().await;
-    assert_eq!(code, NOT_VERIFIED, "{message}");
-    assert!(message.contains("with --recover"), "{message}");
+    scenario.start_and_fail(NOT_VERIFIED, &["with --recover"]).await;
     scenario.recover().await;
     // Without replica 0, the others need its votes.
     scenario.processes.kill(0);
@@ -206,13 +191,9 @@ async fn node_refuses_old_backup_or_empty_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_refuses_empty_disk_after_all_replicas_have_stopped() {
     let mut scenario = Scenario::begin().await;
-    for id in 0..4 {
-        scenario.processes.kill(id);
-    }
+    scenario.processes.kill_all();
     fs::remove_dir_all(scenario.data()).expect("the directory exists");
-    let (code, message) = scenario.start_and_fail().await;
-    assert_eq!(code, NOT_VERIFIED, "{message}");
-    assert!(message.contains("this replica ran before"), "{message}");
+    scenario.start_and_fail(NOT_VERIFIED, &["this replica ran before"]).await;
 }
 
 /// S12.
@@ -226,9 +207,7 @@ async fn node_refuses_data_of_other_replica_or_cluster() {
     fs::rename(&data, &own).expect("the directory exists");
     scenario.processes.terminate(2);
     copy_directory(&scenario.cluster.config(2).data, &data);
-    let (code, message) = scenario.start_and_fail().await;
-    assert_eq!(code, LOCAL, "{message}");
-    assert!(message.contains("belongs to replica 2"), "{message}");
+    scenario.start_and_fail(LOCAL, &["belongs to replica 2"]).await;
     fs::remove_dir_all(&data).expect("the directory exists");
     scenario.processes.start(2).expect("the replica starts");
 
@@ -237,10 +216,8 @@ async fn node_refuses_data_of_other_replica_or_cluster() {
     other.start_replica(usize::from(FAULTY)).await;
     other.stop_replica(usize::from(FAULTY)).await;
     copy_directory(&other.config(usize::from(FAULTY)).data, &data);
-    let (code, message) = scenario.start_and_fail().await;
-    assert_eq!(code, LOCAL, "{message}");
     let named = format!("replica {FAULTY} of the cluster {}", &other.layout.id.0.to_string()[..6]);
-    assert!(message.contains(&named), "{named}: {message}");
+    scenario.start_and_fail(LOCAL, &[&named]).await;
     fs::remove_dir_all(&data).expect("the directory exists");
     fs::rename(&own, &data).expect("the directory exists");
     scenario.processes.start(FAULTY).expect("the replica starts");
@@ -276,9 +253,7 @@ async fn second_process_with_same_data_is_refused() {
 #[ignore = "needs root or user namespaces, to mount a file system"]
 async fn replica_with_full_disk_stops_until_there_is_space() {
     let cluster = Cluster::create_files(frequent_checkpoints());
-    for replica in &cluster.layout.replicas {
-        replace_in_file(replica, "[storage]", "[testing]\nsegment_bytes = 65536\n[storage]");
-    }
+    cluster.edit_replica_configs("[storage]", SMALL_SEGMENTS);
     let mut scenario = Scenario::begin_with(cluster, |cluster| {
         started_by(cluster, "on-a-small-disk", ON_A_SMALL_DISK)
     })
@@ -304,20 +279,15 @@ async fn replica_with_full_disk_stops_until_there_is_space() {
         number += 1;
         let key = (number % 4).to_be_bytes();
         client.put(&key, &[7; 100_000]).await.expect("a quorum runs");
-        let status = tokio::task::block_in_place(|| admin::status(processes.admin(FAULTY)));
-        status.is_ok_and(|status| status.run_state == RunState::Blocked(DiskProblem::Full))
+        status_at(processes.admin(FAULTY))
+            .is_some_and(|status| status.run_state == RunState::Blocked(DiskProblem::Full))
     })
     .await;
     for number in 0..5u32 {
         client.put(&number.to_be_bytes(), b"small").await.expect("a quorum runs");
     }
-    until("the readiness check names the full disk", async || {
-        let ask = || admin::get(processes.admin(FAULTY), "/readyz?verbose");
-        tokio::task::block_in_place(ask)
-            .is_ok_and(|(code, reason)| code == 503 && reason.contains("disk full"))
-    })
-    .await;
-    crate::operation::health::wait_for_status(&scenario.cluster.layout, |status| {
+    wait_for_page(processes.admin(FAULTY), "/readyz?verbose", 503, "disk full").await;
+    wait_for_status(&scenario.cluster.layout, |status| {
         status["health"] == "degraded" && status["advice"].to_string().contains("3 has a full disk")
     })
     .await;
@@ -325,11 +295,7 @@ async fn replica_with_full_disk_stops_until_there_is_space() {
 
     fs::remove_file(&filler).expect("the file exists");
     scenario.wait_until_caught_up().await;
-    assert!(
-        scenario.messages().contains("there is room on the disk again"),
-        "{}",
-        scenario.messages()
-    );
+    assert_has(&scenario.messages(), &["there is room on the disk again"]);
     // It must also write checkpoints again: without replica 0, the others need its votes.
     scenario.write(30).await;
     scenario.processes.kill(0);
@@ -343,11 +309,9 @@ async fn replica_with_full_disk_stops_until_there_is_space() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn failed_sync_ends_node_until_restart() {
     let cluster = Cluster::create_files(frequent_checkpoints());
-    for replica in &cluster.layout.replicas {
-        replace_in_file(replica, "[storage]", "[testing]\nsegment_bytes = 65536\n[storage]");
-        // By default, the state is saved only after more than 100 MiB of writes.
-        replace_in_file(replica, "[settings]", "[settings]\nreplay_bytes = \"1MiB\"");
-    }
+    cluster.edit_replica_configs("[storage]", SMALL_SEGMENTS);
+    // By default, the state is saved only after more than 100 MiB of writes.
+    cluster.edit_replica_configs("[settings]", "[settings]\nreplay_bytes = \"1MiB\"");
     let directory = cluster.layout.directory.clone();
     let in_directory = |text: &str| text.replace("DIRECTORY", &directory.display().to_string());
     let source = directory.join("failing-syncs.c");
@@ -363,22 +327,10 @@ async fn failed_sync_ends_node_until_restart() {
             .await;
     for file in [".log", "/states.redb"] {
         fs::write(directory.join("fail"), file).expect("a writable disk");
-        // The others continue, and this replica ends.
-        let client = &scenario.client;
-        let processes = &mut scenario.processes;
-        let mut ended = None;
-        until("the replica ends", async || {
-            client.put(b"key", &[7; 10_000]).await.expect("a quorum runs");
-            ended = processes.require_alive(FAULTY).err();
-            ended.is_some()
-        })
-        .await;
-        let Some(ProcessError::Ended { status, tail, .. }) = ended else { panic!("{ended:?}") };
-        assert_eq!(status.code(), LOCAL, "{file}: {tail}");
+        println!("a sync of {file} fails");
         let data = scenario.data().display().to_string();
-        for part in [data.as_str(), "the disk may be failing", "then start the node again"] {
-            assert!(tail.contains(part), "{file}: {part}: {tail}");
-        }
+        let parts = [data.as_str(), "the disk may be failing", "then start the node again"];
+        assert_ended(scenario.write_until_ended().await, LOCAL, &parts);
         assert!(!directory.join("fail").exists(), "{file}: no sync failed");
         assert!(!directory.join("again").exists(), "{file}: the replica repeated the failed sync");
         scenario.write(8).await;
@@ -404,7 +356,7 @@ async fn failed_sync_ends_node_until_restart() {
 async fn connections_leave_files_for_the_log() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let config = &cluster.layout.replicas[usize::from(FAULTY)];
-    replace_in_file(config, "[storage]", "[testing]\nsegment_bytes = 65536\n[storage]");
+    replace_in_file(config, "[storage]", SMALL_SEGMENTS);
     let mut scenario = Scenario::begin_with(cluster, |cluster| {
         started_by(cluster, "with-64-files", WITH_64_FILES)
     })
@@ -441,16 +393,7 @@ async fn node_without_file_descriptors_asks_for_a_restart() {
     let none = Rlimit { current: Some(0), maximum: Some(0) };
     rustix::process::prlimit(Pid::from_raw(process.cast_signed()), Resource::Nofile, none)
         .expect("a process of this test");
-    let mut ended = None;
-    until("the replica stops", async || {
-        scenario.client.put(b"key", &[7; 10_000]).await.expect("a quorum runs");
-        ended = scenario.processes.require_alive(FAULTY).err();
-        ended.is_some()
-    })
-    .await;
-    let Some(ProcessError::Ended { status, tail, .. }) = ended else { panic!("{ended:?}") };
-    assert_eq!(status.code(), TEMPORARY, "{tail}");
-    assert!(tail.contains("no file descriptor is left"), "{tail}");
+    assert_ended(scenario.write_until_ended().await, TEMPORARY, &["no file descriptor is left"]);
     scenario.processes.start(FAULTY).expect("the replica starts");
     scenario.wait_until_caught_up().await;
 }
@@ -466,9 +409,7 @@ impl Scenario {
     /// Starts four replicas with small log segments, and fills their disks.
     async fn begin() -> Scenario {
         let cluster = Cluster::create_files(frequent_checkpoints());
-        for replica in &cluster.layout.replicas {
-            replace_in_file(replica, "[storage]", "[testing]\nsegment_bytes = 65536\n[storage]");
-        }
+        cluster.edit_replica_configs("[storage]", SMALL_SEGMENTS);
         Scenario::begin_with(cluster, replica_processes).await
     }
 
@@ -479,9 +420,7 @@ impl Scenario {
         let processes = create_processes(&cluster);
         let client = cluster.client(0).await;
         let mut scenario = Scenario { cluster, processes, client };
-        for id in 0..4 {
-            scenario.processes.start(id).expect("the replica starts");
-        }
+        scenario.processes.start_all();
         scenario.write(30).await;
         scenario.wait_until_caught_up().await;
         scenario
@@ -514,24 +453,25 @@ impl Scenario {
         fs::read_to_string(self.processes.log(FAULTY)).expect("the log exists")
     }
 
-    /// Starts the replica, which must end by itself. Returns its exit code and its last messages.
-    async fn start_and_fail(&mut self) -> (Option<i32>, String) {
+    /// Starts the replica, which must end by itself. See [`assert_ended`].
+    async fn start_and_fail(&mut self, code: Option<i32>, parts: &[&str]) {
         self.processes.start(FAULTY).expect("the replica starts");
-        self.wait_until_ended().await
+        self.wait_until_ended(code, parts).await;
     }
 
-    async fn wait_until_ended(&mut self) -> (Option<i32>, String) {
-        let mut ended = None;
-        let processes = &mut self.processes;
-        until("the replica ends", async || {
-            ended = processes.require_alive(FAULTY).err();
-            ended.is_some()
+    async fn wait_until_ended(&mut self, code: Option<i32>, parts: &[&str]) {
+        let has_ended = async || self.processes.require_alive(FAULTY).err();
+        assert_ended(until_some("the replica ends", has_ended).await, code, parts);
+    }
+
+    /// The others keep executing writes, until this replica ends.
+    #[cfg(target_os = "linux")]
+    async fn write_until_ended(&mut self) -> ProcessError {
+        until_some("the replica ends", async || {
+            self.client.put(b"key", &[7; 10_000]).await.expect("a quorum runs");
+            self.processes.require_alive(FAULTY).err()
         })
-        .await;
-        match ended {
-            Some(ProcessError::Ended { status, tail, .. }) => (status.code(), tail),
-            other => panic!("{other:?}"),
-        }
+        .await
     }
 
     /// Waits until the replica votes and has executed everything.
@@ -540,8 +480,8 @@ impl Scenario {
         let processes = &mut self.processes;
         until("the replica has caught up", async || {
             processes.require_alive(FAULTY).expect("the replica runs");
-            let status = tokio::task::block_in_place(|| admin::status(processes.admin(FAULTY)));
-            status.is_ok_and(|status| status.is_voting() && status.executed >= last)
+            status_at(processes.admin(FAULTY))
+                .is_some_and(|status| status.is_voting() && status.executed >= last)
         })
         .await;
     }
@@ -552,6 +492,13 @@ impl Scenario {
         self.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
         self.wait_until_caught_up().await;
     }
+}
+
+/// Requires that the replica has ended with this exit code, and these parts in its last messages.
+fn assert_ended(ended: ProcessError, code: Option<i32>, parts: &[&str]) {
+    let ProcessError::Ended { status, tail, .. } = ended else { panic!("{ended:?}") };
+    assert_eq!(status.code(), code, "{tail}");
+    assert_has(&tail, parts);
 }
 
 /// Changes one byte of a file.
@@ -571,9 +518,7 @@ fn started_by(cluster: &Cluster, name: &str, script: &str) -> ReplicaProcesses {
     fs::write(&program, script).expect("a writable disk");
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755))
         .expect("a permitted operation");
-    ReplicaProcesses(
-        Processes::new(program, cluster.layout.clone()).expect("a valid configuration"),
-    )
+    ReplicaProcesses::new(program, cluster.layout.clone())
 }
 
 /// Runs replica 3 with its data on a small file system of its own. The others run as usual.

@@ -2,8 +2,8 @@
 //! ST-14).
 
 use crate::support::{
-    Cluster, ReplicaProcesses, TEST_TIMEOUT, frequent_checkpoints, replace_in_file,
-    start_processes, status_of, until,
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, frequent_checkpoints, start_processes, status_of,
+    until,
 };
 use quorate_client::KeyValueClient;
 use quorate_testkit::internal::admin;
@@ -21,7 +21,7 @@ const VALUES: u32 = 40;
 #[ignore = "slow: CI runs it in a release build"]
 async fn three_stopped_replicas_get_their_data_back_from_the_fourth() {
     let mut scenario = Scenario::begin().await;
-    scenario.kill_all();
+    scenario.processes.kill_all();
     scenario.damage_value(0, "log", FIRST_LOGGED);
     scenario.damage_value(1, "values", 0);
     flip(&scenario.data(2).join("states.redb"), 0);
@@ -36,7 +36,7 @@ async fn three_stopped_replicas_get_their_data_back_from_the_fourth() {
         scenario.wait_for_repairs(id, 2).await;
     }
 
-    scenario.kill_all();
+    scenario.processes.kill_all();
     scenario.start(&[0, 1, 2]);
     scenario.assert_intact().await;
 }
@@ -65,7 +65,7 @@ async fn four_running_replicas_repair_every_kind_of_file() {
     let (_, metrics) = admin::get(scenario.processes.admin(0), "/metrics").expect("it runs");
     assert!(!metrics.contains("quorate_disk_repairs_total 0"), "{metrics}");
 
-    scenario.kill_all();
+    scenario.processes.kill_all();
     scenario.start(&ALL);
     scenario.assert_intact().await;
 }
@@ -83,7 +83,7 @@ async fn wrong_value_with_a_right_checksum_is_a_divergence() {
     assert!(status_of(&scenario.processes, 0).await.diverged_at.is_some());
     assert!(!packs.iter().any(|pack| pack.exists()));
 
-    scenario.kill_all();
+    scenario.processes.kill_all();
     scenario.start(&[0, 1, 2]);
     scenario.assert_intact().await;
 }
@@ -100,9 +100,7 @@ impl Scenario {
     async fn begin() -> Scenario {
         let cluster = Cluster::create_files(frequent_checkpoints());
         let testing = "[testing]\nsegment_bytes = 65536\nscrub_interval = \"100ms\"\n[storage]";
-        for replica in &cluster.layout.replicas {
-            replace_in_file(replica, "[storage]", testing);
-        }
+        cluster.edit_replica_configs("[storage]", testing);
         let first_cluster_file = fs::read(&cluster.layout.cluster).expect("it exists");
         let processes = start_processes(&cluster, &ALL);
         let client = cluster.client(1).await;
@@ -145,16 +143,8 @@ impl Scenario {
         damaged
     }
 
-    fn kill_all(&mut self) {
-        for id in ALL {
-            self.processes.kill(id);
-        }
-    }
-
     fn start(&mut self, ids: &[u16]) {
-        for &id in ids {
-            self.processes.start(id).expect("the replica starts");
-        }
+        self.processes.start_each(ids);
         for &id in ids {
             self.processes.wait_ready(id, TEST_TIMEOUT).expect("the replica votes");
         }

@@ -1,19 +1,17 @@
 //! Two of four disks are destroyed, and the two others found a new cluster: rules RS-1 to RS-6.
 
 use crate::support::{
-    Cluster, ReplicaProcesses, TEST_TIMEOUT, builder, connect, expect_exit, frequent_checkpoints,
-    leased, pin_new_cluster, start_processes, status_of, until,
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, builder, cluster_of_processes, connect, contents_of,
+    expect_exit, frequent_checkpoints, leased, pin_new_cluster, start_processes, status_of, until,
 };
 use quorate_client::{ClientBuilder, Edit, Error, KeyValueClient};
 use quorate_config::{ClusterFile, Layout, ports};
 use quorate_core::types::{ClientId, Span};
 use quorate_kv::{KvRefusal, LeaseId, LeaseOperation, MAX_REQUESTS};
 
-use quorate_testkit::internal::Processes;
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const RESTORE: &str = "a.snap b.snap --cluster config/cluster.toml";
 const LONG_LEASE: LeaseId = LeaseId(7);
@@ -40,30 +38,17 @@ async fn require_keys(client: &KeyValueClient, keys: std::ops::Range<u8>) {
     }
 }
 
-/// The content of all files below a directory.
-fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths =
-        fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("a name").path());
-    let read = |path: PathBuf| match fs::read(&path) {
-        Ok(bytes) => BTreeMap::from([(path, bytes)]),
-        Err(_) => content(&path),
-    };
-    paths.flat_map(read).collect()
-}
-
 /// Kills all replicas, destroys the disks of 0 and 2, and saves those of 1 and 3.
 fn lose_quorum(old: &mut ReplicaProcesses) {
     let layout = old.layout().clone();
     let refusal = expect_exit(&layout, 7, "snapshot save a.snap --from-data data/replica-1");
     assert!(refusal.contains("stop the replica"), "{refusal}");
-    for id in old.ids() {
-        old.kill(id);
-    }
+    old.kill_all();
     let data = layout.directory.join("data");
     for id in [0, 2] {
         fs::remove_dir_all(data.join(format!("replica-{id}"))).expect("the replica has run");
     }
-    let before = content(&data);
+    let before = contents_of(&data);
     expect_exit(&layout, 0, "snapshot save a.snap --from-data data/replica-1");
     expect_exit(
         &layout,
@@ -75,15 +60,12 @@ fn lose_quorum(old: &mut ReplicaProcesses) {
             expect_exit(&layout, 2, &format!("snapshot save {file} --from-data data/replica-3"));
         assert!(refusal.contains(why), "{refusal}");
     }
-    assert!(content(&data) == before, "saving a disk has changed it");
+    assert!(contents_of(&data) == before, "saving a disk has changed it");
 }
 
 fn start(layout: Layout) -> ReplicaProcesses {
-    let processes = Processes::new(env!("CARGO_BIN_EXE_quorate").into(), layout);
-    let mut processes = ReplicaProcesses(processes.expect("a valid configuration"));
-    for id in processes.ids() {
-        processes.start(id).expect("the replica starts");
-    }
+    let mut processes = ReplicaProcesses::new(env!("CARGO_BIN_EXE_quorate"), layout);
+    processes.start_all();
     processes
 }
 
@@ -123,8 +105,7 @@ async fn lose_disk(cluster: &mut ReplicaProcesses, id: u16) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
-    let files = Cluster::create_files(frequent_checkpoints());
-    let mut old = start_processes(&files, &[0, 1, 2, 3]);
+    let (files, mut old) = cluster_of_processes(frequent_checkpoints());
     let layout = &files.layout;
     let writer = files.client(0).await;
     write(&writer, 0..3).await;
@@ -218,12 +199,8 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     })
     .await;
 
-    for id in new.ids() {
-        new.kill(id);
-    }
-    for id in new.ids() {
-        new.start(id).expect("the replica starts");
-    }
+    new.kill_all();
+    new.start_all();
     write(&reader, 13..14).await;
     lose_disk(&mut new, 2).await;
     new.kill(0);
@@ -233,8 +210,7 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
-    let files = Cluster::create_files(frequent_checkpoints());
-    let mut old = start_processes(&files, &[0, 1, 2, 3]);
+    let (files, mut old) = cluster_of_processes(frequent_checkpoints());
     let layout = &files.layout;
     write(&files.client(0).await, 0..3).await;
     lose_quorum(&mut old);
@@ -271,7 +247,7 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     let swapped = RESTORE.replace("a.snap b.snap", "b.snap a.snap");
     expect_exit(layout, 0, &format!("{restore} --dir again {swapped}"));
     let [out, again] =
-        ["out", "again"].map(|name| content(&layout.directory.join(name)).into_values());
+        ["out", "again"].map(|name| contents_of(&layout.directory.join(name)).into_values());
     assert!(out.eq(again), "each party gets the same bytes");
     fs::write(layout.directory.join("again/base.state"), "other").expect("a writable disk");
     expect_exit(layout, 4, "party join again/cluster.toml --dir acme --trust-copy");
@@ -343,8 +319,7 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
-    let files = Cluster::create_files(frequent_checkpoints());
-    let mut old = start_processes(&files, &[0, 1, 2, 3]);
+    let (files, mut old) = cluster_of_processes(frequent_checkpoints());
     let layout = &files.layout;
     let writer = files.client(0).await;
     write(&writer, 0..10).await;
@@ -357,9 +332,7 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     let revision = write(&writer, 12..50).await;
     old.expect(0, "ledger follow ledger --once");
     old.expect(0, "snapshot save late.snap");
-    for id in old.ids() {
-        old.kill(id);
-    }
+    old.kill_all();
 
     let options =
         format!("--cluster config/cluster.toml --clients 1 --until-seq {}", mistake.seq - 1);
@@ -470,9 +443,7 @@ async fn proof_of_a_consent_outlasts_its_request_its_value_and_its_cluster() {
     let number = propose("120").await;
     // A replica that lags would refuse the new client.
     let seq = proposer.put("other", "").await.expect("a quorum").seq;
-    for id in old.ids() {
-        until("a replica catches up", async || status_of(&old, id).await.executed >= seq).await;
-    }
+    old.wait_until_executed(seq);
     let bolt = client(&files.layout.directory.join("app/config/app.toml")).await;
     bolt.approve(number).await.expect("executed");
     let revision = format!("change --revision {}", proposer.revision().await.expect("a quorum"));

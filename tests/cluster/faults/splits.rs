@@ -1,7 +1,8 @@
 //! "Split cluster" in docs/guides/runbooks.md, with two releases that store a policy differently.
 
 use crate::support::{
-    Cluster, ReplicaProcesses, frequent_checkpoints, start_processes, status_of, until,
+    Cluster, ReplicaProcesses, cluster_of_processes, frequent_checkpoints, start_processes,
+    status_of, until,
 };
 use quorate_client::internal::order_probe;
 use quorate_core::types::Seq;
@@ -34,8 +35,7 @@ async fn split_ends_when_a_killed_replica_goes_forward() {
 /// executed again can find the difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let mut old = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut old) = cluster_of_processes(frequent_checkpoints());
     assert!(old.expect(0, "member verify 2").contains("has computed the same state"));
     old.expect(0, "policy set names/ write-once --admin-key keys/admin-0.key");
 
@@ -70,8 +70,7 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
 /// whatever it has computed. A hostile client can bring that about on purpose.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_of_a_replica_that_has_fetched_a_state_is_left_to_the_ledger() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let mut old = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut old) = cluster_of_processes(frequent_checkpoints());
     let client = cluster.client(1).await;
     for is_disputed in [false, true] {
         old.kill(3);
@@ -177,9 +176,7 @@ fn start_new_release(cluster: &Cluster, ids: &[u16]) -> ReplicaProcesses {
     sed.env("LC_ALL", "C").args(["-i", "s,service/policy/,service/policz/,g"]).arg(&program);
     assert!(sed.status().expect("sed is installed").success());
 
-    let mut processes = Processes::new(program, cluster.layout.clone()).expect("valid files");
-    for id in ids {
-        processes.start(*id).expect("the replica starts");
-    }
-    ReplicaProcesses(processes)
+    let mut processes = ReplicaProcesses::new(program, cluster.layout.clone());
+    processes.start_each(ids);
+    processes
 }

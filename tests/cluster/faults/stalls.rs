@@ -1,8 +1,8 @@
 //! Replicas that are paused or fall behind, and networks that delay or lose data.
 
 use crate::support::{
-    Cluster, POLL_INTERVAL, TEST_TIMEOUT, builder, frequent_checkpoints, start_processes,
-    status_of, until, within,
+    Cluster, POLL_INTERVAL, TEST_TIMEOUT, builder, cluster_of_processes, frequent_checkpoints,
+    start_processes, status_at, status_of, until, within,
 };
 use quorate_client::KeyValueClient;
 use quorate_message::Parameters;
@@ -18,8 +18,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn paused_replicas_block_no_writes_and_catch_up() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(frequent_checkpoints());
     let client = cluster.client(0).await;
     wait_until_executed(&processes, write(&client, "before").await).await;
     // First the primary of view 0. Then replica 3, which is a backup in views 0 to 2.
@@ -93,8 +92,7 @@ async fn cluster_survives_slow_cut_and_half_open_connections() {
             async move { write(&client, "without a network").await }
         });
         until("replica 0 has lost all peers", async || {
-            let status = tokio::task::block_in_place(|| admin::status(processes.admin(0)));
-            status.is_ok_and(|status| {
+            status_at(processes.admin(0)).is_some_and(|status| {
                 let lost = status.peers.iter().filter(|peer| {
                     !peer.connected || peer.last_seen_ago_ms.is_none_or(|seen| seen > 1_000)
                 });
@@ -106,9 +104,7 @@ async fn cluster_survives_slow_cut_and_half_open_connections() {
         let last = within("the writes end", writes).await.expect("no panic");
         wait_until_executed(&processes, last).await;
     }
-    for id in 0..4 {
-        processes.require_alive(id).expect("the replica runs");
-    }
+    processes.require_all_alive();
 }
 
 /// Writes ten keys, and returns the number of the last write.

@@ -6,13 +6,14 @@
 
 use crate::linearizability::{Action, Event, Judgement, judge};
 use crate::support::{
-    Cluster, builder, frequent_checkpoints, start_processes, stored_states, until, within,
+    Cluster, builder, frequent_checkpoints, start_processes, status_at, stored_states, until,
+    within,
 };
 use quorate_client::{Error, Item, KeyValueClient};
 use quorate_core::random::Random;
 use quorate_core::types::{Instant, Span};
 use quorate_core::wire::Blob;
-use quorate_testkit::internal::{Processes, admin};
+use quorate_testkit::internal::Processes;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -49,9 +50,7 @@ async fn no_acknowledged_write_is_lost_under_random_kills() {
     }
     for round in 1..=rounds {
         kill_and_restart(&mut processes, &load, &mut random).await;
-        for id in 0..4 {
-            processes.require_alive(id).expect("the replica runs");
-        }
+        processes.require_all_alive();
         if round % 50 == 0 {
             let answered = *load.answered.borrow();
             let unknown = &load.unknown;
@@ -234,10 +233,7 @@ fn choose_victims(processes: &Processes, random: &mut Random) -> Vec<u16> {
     let any = u16::try_from(random.below(4)).expect("four");
     match random.below(4) {
         0 => vec![any],
-        1 => {
-            let status = tokio::task::block_in_place(|| admin::status(processes.admin(any)));
-            vec![status.map_or(any, |status| status.primary)]
-        }
+        1 => vec![status_at(processes.admin(any)).map_or(any, |status| status.primary)],
         2 => vec![any, (any + 1) % 4],
         _ => (0..4).map(|id| (any + id) % 4).collect(),
     }
@@ -276,9 +272,7 @@ async fn kill_and_restart(processes: &mut Processes, load: &Load, random: &mut R
 async fn wait_until_equal(processes: &Processes, client: &KeyValueClient) {
     let last = client.put(b"last", b"written").await.expect("written").seq;
     until("all replicas have the same state", async || {
-        let statuses: Option<Vec<_>> = (0..4)
-            .map(|id| tokio::task::block_in_place(|| admin::status(processes.admin(id))).ok())
-            .collect();
+        let statuses: Option<Vec<_>> = (0..4).map(|id| status_at(processes.admin(id))).collect();
         statuses.is_some_and(|statuses| {
             let first = (statuses[0].executed, statuses[0].stable);
             statuses.iter().all(|status| {

@@ -1,7 +1,7 @@
 //! The gateway for applications of etcd, while one replica answers falsely.
 
+use super::support::{gateway_of, listen, next_response, revision};
 use crate::support::{POLL_INTERVAL, TEST_TIMEOUT, expect_exit, send_http, until, within};
-use quorate_client::KeyValueClient;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
@@ -29,11 +29,8 @@ async fn start(behaviour: &str) -> (Cluster, Gateway) {
     (cluster, gateway)
 }
 
-async fn connect(cluster: &Cluster, client: usize) -> Gateway {
-    let builder = cluster.client_builder(client as u32).expect("a client");
-    let id = builder.directory().cluster();
-    let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
-    Gateway::new(client, id, GatewayOptions::default())
+async fn connect(cluster: &Cluster, client: u32) -> Gateway {
+    gateway_of(cluster, client, GatewayOptions::default()).await
 }
 
 fn put(key: &str, value: &str) -> pb::PutRequest {
@@ -55,10 +52,6 @@ fn values(response: &pb::RangeResponse) -> Vec<&[u8]> {
 /// One operation of a transaction.
 fn single(request: Operation) -> Vec<pb::RequestOp> {
     vec![pb::RequestOp { request: Some(request) }]
-}
-
-fn revision(header: Option<pb::ResponseHeader>) -> i64 {
-    header.expect("each answer has a header").revision
 }
 
 /// Replica 2 changes a random part of each answer, so each call is repeated.
@@ -265,10 +258,7 @@ async fn calls_for_operators_name_the_command_that_replaces_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_count_watches_and_have_failures_before_the_first_one() {
     let (cluster, gateway) = start("client-denier").await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("it has one");
-    let server = gateway.clone();
-    tokio::spawn(async move { server.serve(listener, Security::NONE).await });
+    let address = listen(&gateway).await;
     let metrics = || send_http(address, "GET /metrics", "Host: localhost", b"").text();
     let has_watches =
         |count| metrics().contains(&format!("\netcd_debugging_mvcc_watcher_total {count}\n"));
@@ -315,10 +305,7 @@ async fn start_limited(max_rate: Option<u32>) -> (Cluster, Gateway, Gateway) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn limited_gateway_is_told_the_limits_that_all_rights_would_raise() {
     let (cluster, gateway, limited) = start_limited(None).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("it has one");
-    let server = limited.clone();
-    tokio::spawn(async move { server.serve(listener, Security::NONE).await });
+    let address = listen(&limited).await;
     let long = put(&"a".repeat(4_096), "");
     let large = put("a", &"x".repeat(1_536 << 10));
     let week = pb::LeaseGrantRequest { id: 1, ttl: 7 * 86_400 };
@@ -399,10 +386,6 @@ async fn watch_stream(
         sender.send(pb::WatchRequest { request_union: Some(request) }).expect("an open stream");
     };
     (send, opened.expect("a stream").into_inner())
-}
-
-async fn next_response(responses: &mut tonic::Streaming<pb::WatchResponse>) -> pb::WatchResponse {
-    within("a response", responses.message()).await.expect("no error").expect("an open stream")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -513,8 +496,7 @@ async fn watch(gateway: &Gateway, start_revision: i64) -> tonic::Streaming<pb::W
 async fn received(events: &mut tonic::Streaming<pb::WatchResponse>, count: usize) -> Vec<String> {
     let mut received = Vec::new();
     while received.len() < count {
-        let message = within("an event", events.message()).await.expect("an answer");
-        for event in message.expect("the stream is open").events {
+        for event in next_response(events).await.events {
             let item = event.kv.expect("each event has a key");
             let key = String::from_utf8_lossy(&item.key);
             let value = String::from_utf8_lossy(&item.value);
@@ -562,15 +544,8 @@ async fn leases_and_watches_survive_the_loss_of_a_gateway() {
 
     assert_eq!(received(&mut watch(&second, 3).await, 1).await, ["3 a=2"]);
     let requests = tonic::codegen::tokio_stream::once(pb::LeaseKeepAliveRequest { id: 7 });
-    let renewed = LeaseClient::new(second.clone())
-        .lease_keep_alive(requests)
-        .await
-        .expect("a stream")
-        .into_inner()
-        .message()
-        .await
-        .expect("an answer");
-    assert_eq!(renewed.expect("a message").ttl, 1_000);
+    let renewed = LeaseClient::new(second.clone()).lease_keep_alive(requests).await;
+    assert_eq!(next_response(renewed.expect("a stream").get_mut()).await.ttl, 1_000);
     cluster.shutdown().await.expect("a regular end");
 }
 
@@ -602,10 +577,7 @@ async fn abandoned_lock_request_keeps_no_other_client_waiting() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn json_has_the_form_that_patroni_reads_and_is_closed_to_web_pages() {
     let (cluster, gateway) = start("client-denier").await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("it has one");
-    let server = gateway.clone();
-    tokio::spawn(async move { server.serve(listener, Security::NONE).await });
+    let address = listen(&gateway).await;
 
     let post = |path: &str, body: &str| {
         send_http(address, &format!("POST {path}"), "Host: localhost", body.as_bytes())

@@ -1,11 +1,11 @@
 //! Reads from the gateway's mirror (RD-11), while one replica answers falsely.
 
-use crate::support::{expect_exit, send_http, until, within};
-use quorate_client::KeyValueClient;
+use super::support::{gateway_of, limit_client_1, listen, revision};
+use crate::support::{connect, send_http, until_some, within};
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
 use quorate_gateway::api::etcdserverpb::lease_client::LeaseClient;
-use quorate_gateway::{Gateway, GatewayOptions, Security};
+use quorate_gateway::{Gateway, GatewayOptions};
 use quorate_kv::KvOperation;
 use quorate_testkit::Cluster;
 use std::future::poll_fn;
@@ -14,7 +14,6 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tonic::{Code, Status};
 
 const LARGE: usize = 64 << 20;
@@ -25,20 +24,14 @@ struct Served {
 }
 
 impl Served {
-    async fn new(cluster: &Cluster, client: usize, mirror_bytes: usize) -> Served {
+    async fn new(cluster: &Cluster, client: u32, mirror_bytes: usize) -> Served {
         Served::with(cluster, client, GatewayOptions { mirror_bytes, ..GatewayOptions::default() })
             .await
     }
 
-    async fn with(cluster: &Cluster, client: usize, options: GatewayOptions) -> Served {
-        let builder = cluster.client_builder(client as u32).expect("a client");
-        let id = builder.directory().cluster();
-        let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
-        let gateway = Gateway::new(client, id, options);
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("it has one");
-        let server = gateway.clone();
-        tokio::spawn(async move { server.serve(listener, Security::NONE).await });
+    async fn with(cluster: &Cluster, client: u32, options: GatewayOptions) -> Served {
+        let gateway = gateway_of(cluster, client, options).await;
+        let address = listen(&gateway).await;
         Served { gateway, address }
     }
 
@@ -56,14 +49,8 @@ impl Served {
     async fn put(&self, key: &str, value: &str) -> i64 {
         let key = key.to_owned().into();
         let value = value.to_owned().into();
-        self.kv()
-            .put(pb::PutRequest { key, value, ..Default::default() })
-            .await
-            .expect("written")
-            .into_inner()
-            .header
-            .expect("a header")
-            .revision
+        let written = self.kv().put(pb::PutRequest { key, value, ..Default::default() }).await;
+        revision(written.expect("written").into_inner().header)
     }
 
     async fn read(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
@@ -73,13 +60,11 @@ impl Served {
     /// Repeats a read until the mirror answers it.
     async fn read_from_mirror(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
         let before = self.metric("hits_total");
-        let mut response = None;
-        until("the mirror answers", async || {
-            response = Some(self.read(request).await.expect("read"));
-            self.metric("hits_total") > before
+        until_some("the mirror answers", async || {
+            let response = self.read(request).await.expect("read");
+            (self.metric("hits_total") > before).then_some(response)
         })
-        .await;
-        response.expect("at least one attempt")
+        .await
     }
 }
 
@@ -194,8 +179,7 @@ async fn long_list_ends_although_compactions_overtake_it() {
     for number in 0..KEYS {
         cold.put(&format!("a{number}"), &"v".repeat(600_000)).await;
     }
-    let client = cluster.client_builder(0).expect("a client").connect().await;
-    let client = KeyValueClient::new(client.expect("a configuration"));
+    let client = connect(cluster.client_builder(0).expect("a client")).await;
     let compact = async {
         loop {
             let revision = cold.put("a0", "changed").await.cast_unsigned();
@@ -233,9 +217,7 @@ async fn mirror_serves_no_keys_whose_rights_were_removed() {
         gateway.put(key, "secret").await;
         gateway.read_from_mirror(&get(key)).await;
     }
-    let line = "client rights client-1 --allow rw:a --admin-key keys/admin-0.key --config \
-                config/client-0.toml --timeout 300s";
-    tokio::task::block_in_place(|| expect_exit(cluster.layout(), 0, line));
+    limit_client_1(&cluster, "rw:a");
     for request in [get("b"), list()] {
         let refused = gateway.read(&request).await.expect_err("forbidden");
         assert_eq!(refused.code(), Code::PermissionDenied);
@@ -300,14 +282,8 @@ async fn serializable_reads_see_own_writes_and_need_no_replica_within_their_maxi
     let mut gateways = Vec::new();
     for serializable_age in [Some(Duration::from_secs(3_600)), Some(Duration::from_millis(1)), None]
     {
-        gateways.push(
-            Served::with(
-                &cluster,
-                0,
-                GatewayOptions { serializable_age, ..GatewayOptions::default() },
-            )
-            .await,
-        );
+        let options = GatewayOptions { serializable_age, ..GatewayOptions::default() };
+        gateways.push(Served::with(&cluster, 0, options).await);
     }
     let patient = &gateways[0];
     let request = pb::RangeRequest { serializable: true, ..get("a") };

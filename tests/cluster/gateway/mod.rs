@@ -6,3 +6,4 @@ mod model;
 mod outages;
 mod records;
 mod reports;
+pub mod support;

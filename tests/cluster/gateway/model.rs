@@ -4,9 +4,9 @@
 //! leaves the gateway's fastest paths. Here, answers have several parts, mirrors and feeds have
 //! only some of the data, and watches fall behind.
 
-use crate::support::{POLL_INTERVAL, expect_exit, within};
+use super::support::{gateway_of, limit_client_1, revision};
+use crate::support::{POLL_INTERVAL, within};
 use bytes::Bytes;
-use quorate_client::KeyValueClient;
 use quorate_core::random::Random;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
@@ -31,19 +31,13 @@ const LARGE_VALUE_BYTES: usize = 450_000;
 /// A fragment exceeds this only with a single event.
 const MAX_FRAGMENT_BYTES: usize = 1 << 20;
 
-async fn connect(cluster: &Cluster, client: usize, mirror_bytes: usize) -> Gateway {
-    let builder = cluster.client_builder(client as u32).expect("a client");
-    let id = builder.directory().cluster();
-    let client = KeyValueClient::new(builder.connect().await.expect("a configuration"));
-    Gateway::new(client, id, GatewayOptions { mirror_bytes, ..GatewayOptions::default() })
+async fn connect(cluster: &Cluster, client: u32, mirror_bytes: usize) -> Gateway {
+    let options = GatewayOptions { mirror_bytes, ..GatewayOptions::default() };
+    gateway_of(cluster, client, options).await
 }
 
 fn store(gateway: &Gateway) -> KvClient<Gateway> {
     KvClient::new(gateway.clone()).max_decoding_message_size(usize::MAX)
-}
-
-fn revision(header: Option<pb::ResponseHeader>) -> i64 {
-    header.expect("each answer has a header").revision
 }
 
 /// Describes an item without printing a large value.
@@ -482,9 +476,7 @@ async fn watches_end_exactly_if_they_lose_their_right() {
     }
     stream.catch_up(&model).await;
 
-    let line = "client rights client-1 --allow r:a --admin-key keys/admin-0.key --config \
-                config/client-0.toml --timeout 300s";
-    tokio::task::block_in_place(|| expect_exit(cluster.layout(), 0, line));
+    limit_client_1(&cluster, "r:a");
     for _ in 0..8 {
         model.write(&writer).await;
     }

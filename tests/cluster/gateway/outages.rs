@@ -1,8 +1,9 @@
 //! A gateway that cannot serve says so, and one that is only slow does not.
 
+use super::support::{gateway_with, listen};
 use crate::operation::health::wait_for_page;
 use crate::support::{
-    Cluster, builder, connect, send_http, start_processes, status_of, until, within,
+    Cluster, builder, cluster_of_processes, send_http, start_processes, status_of, until, within,
 };
 use quorate_client::ClientBuilder;
 use quorate_core::types::ReplicaId;
@@ -19,7 +20,7 @@ use quorate_gateway::api::v3electionpb::election_client::ElectionClient;
 use quorate_gateway::api::v3electionpb::{CampaignRequest, LeaderRequest};
 use quorate_gateway::api::v3lockpb::lock_client::LockClient;
 use quorate_gateway::api::v3lockpb::{LockRequest, UnlockRequest};
-use quorate_gateway::{Gateway, GatewayOptions, Security};
+use quorate_gateway::{Gateway, GatewayOptions};
 use quorate_message::{Parameters, PeerMessage, ToClient};
 use quorate_node::internal::Interceptor;
 use quorate_replica::{Outgoing, To};
@@ -29,7 +30,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use tokio::net::TcpListener;
 use tonic::codegen::tokio_stream::{StreamExt, once, pending};
 use tonic::{Code, Request, Status, Streaming};
 
@@ -44,12 +44,8 @@ pub(super) struct Served {
 
 impl Served {
     pub(super) async fn new(builder: ClientBuilder) -> Served {
-        let cluster = builder.directory().cluster();
-        let gateway = Gateway::new(connect(builder).await, cluster, GatewayOptions::default());
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("an address");
-        let server = gateway.clone();
-        tokio::spawn(async move { server.serve(listener, Security::NONE).await });
+        let gateway = gateway_with(builder, GatewayOptions::default()).await;
+        let address = listen(&gateway).await;
         Served { gateway, address }
     }
 
@@ -179,8 +175,7 @@ async fn start_lossy(cluster: &mut Cluster, loses: Loses) -> Switch {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn gateway_that_the_replicas_refuse_has_no_quorum() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(Parameters::default());
     let served = Served::new(cluster.client_builder(1)).await;
     served.wait_until_serving().await;
     let revoke = "client revoke client-1 --admin-key keys/admin-0.key";
@@ -193,8 +188,7 @@ async fn gateway_that_the_replicas_refuse_has_no_quorum() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn calls_that_require_a_leader_are_refused_while_two_replicas_hang() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(Parameters::default());
     let served = Served::new(cluster.client_builder(0)).await;
     let idle = Served::new(cluster.client_builder(0)).await;
     served.wait_until_serving().await;

@@ -1,22 +1,22 @@
 //! Two parties share records: through the command line, and through a gateway.
 
+use super::support::listen;
 use crate::client::receipts::end_first_epoch;
 use crate::operation::console::Console;
 use crate::support::{
-    Cluster, ReplicaProcesses, TEST_TIMEOUT, expect_exit, frequent_checkpoints, send_http,
-    start_processes, until_found,
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, assert_has, cluster_of_processes, expect_exit,
+    frequent_checkpoints, send_http,
 };
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_client::Edit;
 use quorate_gateway::api::etcdserverpb as pb;
 use quorate_gateway::api::etcdserverpb::kv_client::KvClient;
-use quorate_gateway::{Gateway, GatewayOptions, Security};
+use quorate_gateway::{Gateway, GatewayOptions};
 use quorate_kv::MAX_REQUESTS;
 use quorate_message::Parameters;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::process::Command;
-use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
@@ -26,8 +26,7 @@ pub(super) const BOTH_KEYS: &str = "--admin-key keys/admin-0.key --admin-key bol
 /// `admin-0` has a client with all rights, and `bolt` a limited one. `deal/` needs the consent of
 /// both.
 pub(super) fn start() -> (Cluster, ReplicaProcesses) {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let bolt = processes.request("party new-key bolt --dir bolt");
     processes.expect(0, &format!("party add {bolt} --approvals 1 --force {KEY}"));
     let add =
@@ -37,21 +36,13 @@ pub(super) fn start() -> (Cluster, ReplicaProcesses) {
     assert_eq!(set["status"], "executed");
     // A replica that lags would refuse the new client.
     let seq = processes.json("put other value")["seq"].as_u64().expect("a number");
-    for id in processes.ids() {
-        let status = || quorate_testkit::internal::admin::status(processes.admin(id)).ok();
-        until_found("a replica catches up", || status().filter(|status| status.executed >= seq));
-    }
+    processes.wait_until_executed(seq);
     (cluster, processes)
 }
 
 pub(super) fn as_bolt(cluster: &Cluster, code: i32, line: &str) -> String {
     let line = format!("{line} --config app/config/app.toml --timeout {}s", TEST_TIMEOUT.as_secs());
     expect_exit(&cluster.layout, code, &line)
-}
-
-#[track_caller]
-pub(super) fn assert_has(text: &str, parts: &[&str]) {
-    assert!(parts.iter().all(|part| text.contains(part)), "{parts:?} in: {text}");
 }
 
 #[test]
@@ -190,9 +181,8 @@ fn long_prefix_does_not_scroll_the_change_away() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn proposal_above_the_limit_of_results_hides_no_other() {
-    let cluster =
-        Cluster::create_files(Parameters { result_bytes: 8 << 10, ..frequent_checkpoints() });
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) =
+        cluster_of_processes(Parameters { result_bytes: 8 << 10, ..frequent_checkpoints() });
     let bolt = processes.request("party new-key bolt --dir bolt");
     processes.expect(0, &format!("party add {bolt} --approvals 2 --force {KEY}"));
     processes.expect(0, &format!("client rights client-1 --allow r:{} {KEY}", "x".repeat(6_000)));
@@ -211,8 +201,7 @@ fn proposal_above_the_limit_of_results_hides_no_other() {
 #[test]
 #[ignore = "needs jq"]
 fn repeated_registration_of_a_name_keeps_its_first_seal() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, _processes) = cluster_of_processes(frequent_checkpoints());
     let page = include_str!("../../../docs/examples/names.md");
     let recipe =
         page.split("```").find_map(|block| block.strip_prefix("bash\nseal() {")).expect("a recipe");
@@ -343,10 +332,7 @@ pub(super) fn serve(
     runtime.block_on(async {
         let options = GatewayOptions { has_consent: acts_for_party, ..GatewayOptions::default() };
         let gateway = Gateway::new(cluster.client(0).await, cluster.layout.id, options);
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("an address");
-        let served = gateway.clone();
-        tokio::spawn(async move { served.serve(listener, Security::NONE).await });
+        let address = listen(&gateway).await;
         (gateway, address)
     })
 }
@@ -402,8 +388,7 @@ fn gateway_returns_and_verifies_receipts() {
 
 #[test]
 fn gateway_verifies_what_its_caller_asks() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, _processes) = cluster_of_processes(frequent_checkpoints());
     let runtime = Runtime::new().expect("threads");
     let (_, address) = serve(&runtime, &cluster, false);
     let (_, put) = post(address, "kv/put", &json!({ "key": base64("a"), "value": base64("paid") }));
@@ -454,8 +439,7 @@ fn gateway_verifies_what_its_caller_asks() {
 /// EP-9. The gateway sends nothing between its start and the first verification.
 #[test]
 fn idle_gateway_refuses_forgery_of_an_ended_epoch() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let runtime = Runtime::new().expect("threads");
     let (_, address) = serve(&runtime, &cluster, false);
     let receipts = end_first_epoch(&cluster, &processes);

@@ -1,28 +1,27 @@
 //! `quorate demo`, and the faults that its console injects.
 
 use crate::client::recipes::job_queue;
-use crate::support::{quorate, send_http, until_found, within};
+use crate::support::{Background, quorate, run_in, send_http, until_found, within};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output};
 
 struct Demo {
-    process: Child,
+    process: Background,
     /// Its output, up to the last command to try.
     lines: Vec<String>,
 }
 
 impl Demo {
     fn start(directory: &Path) -> Demo {
-        let process = quorate().arg("demo").current_dir(directory).stdout(Stdio::piped()).spawn();
-        let mut demo = Demo { process: process.expect("the binary starts"), lines: Vec::new() };
-        let mut output = BufReader::new(demo.process.stdout.take().expect("a pipe")).lines();
+        let (process, mut output) =
+            Background::with_lines(quorate().arg("demo").current_dir(directory));
+        let mut demo = Demo { process, lines: Vec::new() };
         while demo.commands().count() < 3 {
             let line = output.next().unwrap_or_else(|| panic!("it ended: {:#?}", demo.lines));
-            demo.lines.push(line.expect("text"));
+            demo.lines.push(line);
         }
         demo
     }
@@ -51,13 +50,6 @@ impl Demo {
 
     fn until(&self, what: &str, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
         until_found(what, || Some(self.request("GET", path, "").1).filter(&holds))
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -98,9 +90,7 @@ fn demo_ends_by_itself_although_its_port_and_directory_are_taken() {
     let directory = tempfile::tempdir().expect("a directory");
     let other = directory.path().join("quorate-demo/data");
     std::fs::create_dir_all(&other).expect("a writable disk");
-    let run = |line: &str| {
-        quorate().args(line.split(' ')).current_dir(&directory).output().expect("the binary starts")
-    };
+    let run = |line: &str| run_in(directory.path(), line);
     let output = run("demo --once");
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8_lossy(&output.stdout);
@@ -212,7 +202,7 @@ fn demo_injects_and_heals_every_fault_and_loses_no_write() {
 
     demo.act(1, "pause");
     assert_eq!(processes_in(directory.path()), 4);
-    kill_process(Pid::from_child(&demo.process), Signal::TERM).expect("the demo runs");
-    assert!(demo.process.wait().expect("the demo ends").success());
+    kill_process(Pid::from_child(&demo.process.0), Signal::TERM).expect("the demo runs");
+    assert!(demo.process.0.wait().expect("the demo ends").success());
     assert_eq!(processes_in(directory.path()), 0);
 }

@@ -5,7 +5,9 @@
 //! 1,000).
 
 use crate::faults::torture::Load;
-use crate::support::{Cluster, ReplicaProcesses, expect_exit, start_processes, until_found};
+use crate::support::{
+    Cluster, ReplicaProcesses, cluster_of_processes, expect_exit, start_processes, until_found,
+};
 use quorate_client::KeyValueClient;
 use quorate_config::ports;
 use quorate_core::random::Random;
@@ -76,8 +78,7 @@ fn history_is_linearizable_through_plain_hand_overs() {
 #[test]
 #[ignore = "each epoch waits two minutes for the missing replica"]
 fn replica_votes_after_five_missed_epochs() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (_cluster, mut processes) = cluster_of_processes(Parameters::default());
     wait_for_epoch(&processes, 0..4, 0);
     processes.expect(0, "put epoch 0");
     processes.kill(3);

@@ -1,14 +1,12 @@
 //! Four parties found a cluster. Each has a directory of its own, and only public files move
 //! between them.
 
-use crate::support::{ReplicaProcesses, TEST_TIMEOUT, quorate, until_found};
+use crate::support::{ReplicaProcesses, TEST_TIMEOUT, contents_of, quorate, run_in, until_found};
 use quorate_config::{ClusterFile, Layout, keys, ports};
 use quorate_core::hex::hex;
-use quorate_testkit::internal::Processes;
 use quorate_testkit::internal::admin;
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use tempfile::TempDir;
 
 const PARTIES: [&str; 4] = ["acme", "bolt", "cora", "dune"];
@@ -66,11 +64,7 @@ impl Hosts {
     /// Runs a command on a host, and requires an exit code. Returns all output.
     fn run(&self, host: &str, code: i32, line: &str) -> String {
         fs::create_dir_all(self.path(host)).expect("a directory");
-        let output = quorate()
-            .current_dir(self.path(host))
-            .args(line.split_whitespace())
-            .output()
-            .expect("the binary starts");
+        let output = run_in(&self.path(host), line);
         assert_eq!(output.status.code(), Some(code), "{host}: {line}: {output:?}");
         let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
         assert!(!text.contains('\x1b'), "{text:?}");
@@ -171,12 +165,7 @@ fn rotate_and_revoke_client(hosts: &Hosts) {
     hosts.run("app", 0, &format!("{put} --timeout 300s"));
     assert!(approve(hosts, "acme", "bolt/1").contains("was executed"));
     until_found("the refusal", || {
-        let output = quorate()
-            .current_dir(hosts.path("app"))
-            .args(put.split(' '))
-            .arg("--timeout=1s")
-            .output()
-            .ok()?;
+        let output = run_in(&hosts.path("app"), &format!("{put} --timeout=1s"));
         assert!(!output.status.success(), "the client is revoked");
         (output.status.code() == Some(6)).then_some(())
     });
@@ -250,27 +239,13 @@ fn replace_replica_of_removed_party(hosts: &Hosts) {
     );
 }
 
-/// The content of all files under a directory.
-fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut files = BTreeMap::new();
-    for entry in fs::read_dir(directory).expect("a directory") {
-        let path = entry.expect("an entry").path();
-        if path.is_dir() {
-            files.extend(files_in(&path));
-        } else {
-            files.insert(path.clone(), fs::read(path).expect("a file"));
-        }
-    }
-    files
-}
-
 /// Each private key as PEM, in hexadecimal and as raw bytes, with the directory of its owner.
 fn private_keys(hosts: &Hosts) -> Vec<(PathBuf, [Vec<u8>; 3])> {
     let mut found = Vec::new();
     for host in
         PARTIES.into_iter().chain(["vault", "app", "echo"]).filter(|host| hosts.path(host).exists())
     {
-        for path in files_in(&hosts.path(host)).into_keys() {
+        for path in contents_of(&hosts.path(host)).into_keys() {
             let Ok(key) = keys::load(&path, false) else { continue };
             let pem = key.to_pem().lines().nth(1).expect("a body").into();
             found.push((hosts.path(host), [pem, hex(key.seed()).into(), key.seed().to_vec()]));
@@ -318,11 +293,8 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     let clients = Vec::new();
     let admins = Vec::new();
     let layout = Layout { directory, id, cluster, replicas, clients, admins };
-    let processes = Processes::new(env!("CARGO_BIN_EXE_quorate").into(), layout);
-    let mut processes = ReplicaProcesses(processes.expect("valid configurations"));
-    for id in 0..4 {
-        processes.start(id).expect("the replica starts");
-    }
+    let mut processes = ReplicaProcesses::new(env!("CARGO_BIN_EXE_quorate"), layout);
+    processes.start_all();
 
     hosts.client("bolt", 0, "put bolt/price 7 --receipt ../mail/receipt");
     let refusal = hosts.client("acme", 1, "put bolt/price 0");
@@ -383,7 +355,7 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     }
 
     // Repeating the commands changes nothing. Above all, it does not bring back a first voting key.
-    let files = || ["acme/etc/config", "acme/etc/keys"].map(|path| files_in(&hosts.path(path)));
+    let files = || ["acme/etc/config", "acme/etc/keys"].map(|path| contents_of(&hosts.path(path)));
     let before = files();
     printed += &hosts.run("acme", 0, &format!("{} --max-bytes 100000", hosts.party_new(0)));
     hosts.run("mail", 0, &format!("{ASSEMBLE} --dir out"));
@@ -396,7 +368,7 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
         fs::remove_dir_all(hosts.path(&format!("{name}/etc/data"))).expect("a data directory");
     }
     fs::write(hosts.path("mail/printed"), printed).expect("a writable disk");
-    for (path, content) in files_in(hosts.root.path()) {
+    for (path, content) in contents_of(hosts.root.path()) {
         for (_, forms) in secrets.iter().filter(|(owner, _)| !path.starts_with(owner)) {
             let contains = |form: &Vec<u8>| content.windows(form.len()).any(|part| part == form);
             assert!(!forms.iter().any(contains), "a private key is in {}", path.display());
@@ -451,7 +423,7 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     let refused = |text: String, complaint: &str| {
         let refusal = join(4, text);
         assert!(refusal.contains(complaint), "{complaint:?} is not in: {refusal}");
-        assert_eq!(files_in(&hosts.path("acme/etc/config")).len(), 1, "nothing was written");
+        assert_eq!(contents_of(&hosts.path("acme/etc/config")).len(), 1, "nothing was written");
     };
     let other = || keys::generate().expect("randomness").public().to_string();
     let replica = &file.replicas[0];

@@ -1,6 +1,6 @@
 //! Request files, administrators, and the values that the commands for changes print and accept.
 
-use crate::support::{Cluster, frequent_checkpoints, replica_processes, start_processes};
+use crate::support::{Cluster, cluster_of_processes, frequent_checkpoints, replica_processes};
 use quorate_admin::governance::PublicFile;
 use quorate_config::party::PartyFile;
 use quorate_core::crypto::SecretKey;
@@ -53,8 +53,7 @@ fn member_request_is_refused_if_tampered_swapped_or_for_another_cluster() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn administrators_are_rotated_added_replaced_and_removed() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (_cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let [own, bolt, cora, dune] = ["admin-0", "bolt", "cora", "dune"]
         .map(|name| processes.request(&format!("party new-key {name} --dir {name}")));
     let admin = |code, line: String| processes.expect(code, &format!("party {line}"));
@@ -84,8 +83,7 @@ fn administrators_are_rotated_added_replaced_and_removed() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn printed_rights_sizes_and_parameters_are_accepted_as_input() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     for (name, typed, printed) in [("a", "rw:café/", r"rw:caf\xc3\xa9/"), ("b", "none", "none")] {
         let options = |right| format!("--allow {right} --max-rate 5 --max-bytes 1GiB");
         processes.json(&format!("client add {name} --dir {name} {} {KEY}", options(typed)));

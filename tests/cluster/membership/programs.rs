@@ -69,29 +69,21 @@ async fn pass_checkpoint(processes: &ReplicaProcesses, acme: &KeyValueClient) {
     }
 }
 
-fn start_all(processes: &mut ReplicaProcesses) {
-    for id in processes.ids() {
-        processes.start(id).expect("the replica starts");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_is_restarted_audited_and_restored_after_an_upload_a_call_and_a_proposal() {
     let directory = Directory::new();
     let mut processes = directory.create_cluster(Current, "init --set checkpoint_interval=8").await;
     let layout = processes.layout().clone();
-    start_all(&mut processes);
+    processes.start_all();
     let acme = directory.client("acme").await;
     pass_checkpoint(&processes, &acme).await;
     send_all_three(&acme, &layout).await;
     pass_checkpoint(&processes, &acme).await;
 
     // Killed replicas save no state, so they execute all three again, as does a reader of their disks.
-    for id in processes.ids() {
-        processes.kill(id);
-    }
+    processes.kill_all();
     directory.run(Current, "snapshot save disk --from-data data/replica-0").await;
-    start_all(&mut processes);
+    processes.start_all();
     pass_checkpoint(&processes, &acme).await;
 
     // An honest party sees the open proposal, but cannot approve it by mistake.
@@ -121,7 +113,7 @@ async fn cluster_is_restarted_audited_and_restored_after_an_upload_a_call_and_a_
     );
     let restored = Directory::new();
     let mut processes = restored.create_cluster(Current, &restore).await;
-    start_all(&mut processes);
+    processes.start_all();
     restored.adopt_client_of(&layout);
     assert_eq!(restored.run(Current, "get acme/key").await["value"], "value");
 }

@@ -10,14 +10,13 @@ mod users;
 
 use super::upgrade::SWITCH;
 use crate::faults::torture::Load;
-use crate::support::{POLL_INTERVAL, ReplicaProcesses, status_of, until};
+use crate::support::{POLL_INTERVAL, ReplicaProcesses, status_at, status_of, until};
 use binaries::{Directory, Release};
 use quorate_core::random::Random;
 use quorate_net::node_status::NodeStatus;
-use quorate_testkit::internal::admin;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::task::{JoinSet, block_in_place};
+use tokio::task::JoinSet;
 use users::Users;
 
 const CORRECT: [u16; 3] = [0, 1, 2];
@@ -286,7 +285,7 @@ fn checked_status(address: SocketAddr) -> Option<NodeStatus> {
     const ADVICE: &str = "The two releases execute some operation differently, or count other \
         work for it. Undo that change, or see \"Add a protocol version\" in \
         docs/contributing/releasing.md.";
-    let status = block_in_place(|| admin::status(address)).ok()?;
+    let status = status_at(address)?;
     let id = status.id;
     if let Some(seq) = status.diverged_at {
         panic!("Replica {id} has another state than a quorum at checkpoint {seq}. {ADVICE}");

@@ -1,23 +1,12 @@
 //! An admin key in OpenSSH's real agent.
 
-use crate::support::{Cluster, frequent_checkpoints, start_processes, until_found};
-use std::process::{Child, Command, Stdio};
-
-/// Kills the agent when the test ends.
-struct Agent(Child);
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::support::{Background, cluster_of_processes, frequent_checkpoints, until_found};
+use std::process::{Command, Stdio};
 
 #[test]
 #[ignore = "needs OpenSSH's ssh-agent, ssh-add and ssh-keygen"]
 fn administrator_signs_with_a_key_that_only_the_agent_has() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let directory = &cluster.layout.directory;
     let socket = cluster.layout.directory.join("agent");
     let run = |mut command: Command, code| {
@@ -45,9 +34,8 @@ fn administrator_signs_with_a_key_that_only_the_agent_has() {
     shell("ssh-keygen -q -N '' -t ed25519 -f token && ssh-keygen -q -N '' -t ecdsa -f other");
     let new = "party new-key admin-0 --ssh-key token.pub";
     assert!(quorate(7, new).contains("cannot talk to the ssh-agent"));
-    let agent =
-        Command::new("ssh-agent").args(["-D", "-a"]).arg(&socket).stdout(Stdio::null()).spawn();
-    let _agent = Agent(agent.expect("ssh-agent is installed"));
+    let mut agent = Command::new("ssh-agent");
+    let _agent = Background::spawn(agent.args(["-D", "-a"]).arg(&socket).stdout(Stdio::null()));
     until_found("the agent listens", || std::os::unix::net::UnixStream::connect(&socket).ok());
     assert!(quorate(7, new).contains("does not have the key"));
     assert!(

@@ -40,9 +40,7 @@ impl Trial {
     async fn start(founding: &str) -> Trial {
         let directory = Directory::new();
         let mut processes = directory.create_cluster(Current, founding).await;
-        for id in processes.ids() {
-            processes.start(id).expect("the replica starts");
-        }
+        processes.start_all();
         let trial = Trial { processes, client: directory.client("1").await, directory };
         trial.write_until("all replicas vote", |_| true).await;
         trial
@@ -70,9 +68,7 @@ impl Trial {
         let written = self.client.put("load", "value").await.expect("written");
         self.write_until("a checkpoint", |status| status.stable >= written.seq).await;
         self.processes.terminate_all();
-        for id in self.processes.ids() {
-            self.processes.start(id).expect("the replica starts");
-        }
+        self.processes.start_all();
         self.write_until("all replicas vote", |_| true).await;
     }
 

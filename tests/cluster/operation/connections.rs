@@ -1,14 +1,13 @@
 //! Connections to a node: invalid messages, refused principals, and the pages for operators.
 
 use crate::support::{
-    Cluster, TEST_TIMEOUT, frequent_checkpoints, peer_frame, pin_new_cluster, replace_in_file,
-    send_http, start_processes, until, within,
+    Cluster, TEST_TIMEOUT, cluster_of_processes, frame, frequent_checkpoints, peer_frame,
+    pin_new_cluster, replace_in_file, require_closed, send_http, start_processes, until, within,
 };
 use bytes::Bytes;
 use quorate_client::Error;
 use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, Digest, Nonce, ReplicaId, Seq, View};
-use quorate_core::wire;
 use quorate_message::{ActiveEpoch, ClientMessage, Parameters, PeerMessage, Prepare, Signed};
 use quorate_net::node_status::NodeStatus;
 use quorate_net::{
@@ -98,8 +97,7 @@ async fn replica_that_sends_garbage_is_disconnected_and_counted() {
     cluster.stop_replica(3).await;
     let mut faulty = as_replica(&cluster, 3, 1).await;
     faulty.writer.write(&[Bytes::from_static(b"garbage")]).await.expect("an open connection");
-    let end = within("the replica closes the connection", faulty.reader.next()).await;
-    assert!(!matches!(end, Ok(Some(_))), "{end:?}");
+    require_closed(&mut faulty).await;
     let admin = cluster.node(1).admin_address();
     wait_for_metric(admin, |line| {
         line.starts_with("quorate_rejected_messages_total{")
@@ -123,10 +121,9 @@ async fn replica_that_sends_bad_signature_is_disconnected_and_may_return() {
     let good = Signed::sign(vote, &config.directory.cluster(), &cluster.voting_key(3));
     let forged = Signed { body: Prepare { seq: Seq(2), ..vote }, signature: good.signature };
     let mut faulty = as_replica(&cluster, 3, 1).await;
-    let frame = peer_frame(&PeerMessage::Prepare(forged));
-    faulty.writer.write(&[frame]).await.expect("an open connection");
-    let end = within("the replica closes the connection", faulty.reader.next()).await;
-    assert!(!matches!(end, Ok(Some(_))), "{end:?}");
+    let forged = peer_frame(&PeerMessage::Prepare(forged));
+    faulty.writer.write(&[forged]).await.expect("an open connection");
+    require_closed(&mut faulty).await;
     let admin = cluster.node(1).admin_address();
     wait_for_metric(admin, |line| line.contains("replica 3") && line.contains("bad_signature"))
         .await;
@@ -151,9 +148,8 @@ async fn client_cannot_send_messages_of_replicas() {
     let mut client = as_client(&cluster, 0, 1).await;
     // As a client's message, these bytes are invalid or mean something else.
     let query = PeerMessage::StartQuery(Nonce(7));
-    client.writer.write(&[bytes(&query)]).await.expect("an open connection");
-    let end = within("the replica closes the connection", client.reader.next()).await;
-    assert!(!matches!(end, Ok(Some(_))), "{end:?}");
+    client.writer.write(&[frame(&query)]).await.expect("an open connection");
+    require_closed(&mut client).await;
 }
 
 /// X5.
@@ -163,7 +159,7 @@ async fn newest_connection_of_a_process_replaces_only_its_own() {
     let process = cluster.client_endpoint(0);
     let sibling = cluster.client_endpoint(0);
     let ask = async |connection: &mut Connection| {
-        let query = [bytes(&ClientMessage::Session(Nonce(1)))];
+        let query = [frame(&ClientMessage::Session(Nonce(1)))];
         connection.writer.write(&query).await.expect("an open connection");
         assert!(matches!(within("an answer", connection.reader.next()).await, Ok(Some(_))));
     };
@@ -172,8 +168,7 @@ async fn newest_connection_of_a_process_replaces_only_its_own() {
     ask(&mut sibling.dial(ReplicaId(1)).await.expect("an accepted connection")).await;
     ask(&mut first).await;
     ask(&mut process.dial(ReplicaId(1)).await.expect("an accepted connection")).await;
-    let end = within("the replica closes the connection", first.reader.next()).await;
-    assert!(!matches!(end, Ok(Some(_))), "{end:?}");
+    require_closed(&mut first).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -212,8 +207,7 @@ async fn replica_with_different_parameters_is_told_the_difference() {
 /// One of the two refusing replicas may be faulty, and the other behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusals_of_less_than_a_quorum_are_not_final() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
     let port = |id: u16| {
         let address = &cluster.config(0).cluster.replicas[usize::from(id)].address;
         address.parse::<SocketAddr>().expect("an address").port()
@@ -326,10 +320,7 @@ impl Interceptor for PausedStart {
 
 /// Connects in the name of a replica that is down.
 pub async fn as_replica(cluster: &Cluster, id: usize, to: u16) -> Connection {
-    let config = cluster.config(id);
-    let identity = config.keys().expect("valid keys").identity;
-    let endpoint = Endpoint::new(config.directory, identity, ConnectionLimits::default())
-        .expect("a listed identity");
+    let endpoint = cluster.replica_endpoint(id);
     within("a connection", endpoint.dial(ReplicaId(to))).await.expect("an accepted connection")
 }
 
@@ -337,8 +328,4 @@ pub async fn as_replica(cluster: &Cluster, id: usize, to: u16) -> Connection {
 pub async fn as_client(cluster: &Cluster, id: usize, to: u16) -> Connection {
     let endpoint = cluster.client_endpoint(id);
     within("a connection", endpoint.dial(ReplicaId(to))).await.expect("an accepted connection")
-}
-
-fn bytes(message: &impl bincode::Encode) -> Bytes {
-    wire::encode(message).into()
 }

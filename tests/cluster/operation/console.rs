@@ -2,24 +2,23 @@
 
 use crate::client::receipts::end_first_epoch;
 use crate::support::{
-    Cluster, expect_exit, frequent_checkpoints, quorate, replica_processes, send_http,
-    start_processes, until_found,
+    Background, Cluster, cluster_of_processes, expect_exit, frequent_checkpoints, quorate,
+    replica_processes, send_http, until_found,
 };
 use quorate_config::{InitOptions, Ports, ports};
 use quorate_core::hex::hex;
 use quorate_testkit::internal::http::Response;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Stdio};
 use tokio::runtime::Runtime;
 
 const HOSTILE_KEY: &[u8] = b"<img src=x onerror=alert(1)>\xff\x00";
 
 pub struct Console {
-    process: Child,
+    _process: Background,
     address: String,
     token: String,
 }
@@ -29,16 +28,13 @@ impl Console {
         let mut command = quorate();
         command.args(["console", "--listen", "127.0.0.1:0", "--config"]).arg(config).args(options);
         command.args(["-o", "json"]);
-        let mut process = command.stdout(Stdio::piped()).spawn().expect("the binary starts");
-        let mut line = String::new();
-        BufReader::new(process.stdout.take().expect("a pipe"))
-            .read_line(&mut line)
-            .expect("a line");
+        let (_process, mut lines) = Background::with_lines(&mut command);
+        let line = lines.next().unwrap_or_default();
         let listening: Value = serde_json::from_str(&line).unwrap_or_default();
         let url = listening["console"].as_str().unwrap_or_default();
         let parts = url.strip_prefix("http://").and_then(|url| url.split_once("/#token="));
         let (address, token) = parts.unwrap_or_default();
-        Console { process, address: address.to_owned(), token: token.to_owned() }
+        Console { _process, address: address.to_owned(), token: token.to_owned() }
     }
 
     fn send(&self, line: &str, headers: &str, body: &[u8]) -> Response {
@@ -61,13 +57,6 @@ impl Console {
 
     fn wait_for(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
         until_found(path, || Some(self.expect(200, path).json()).filter(&condition))
-    }
-}
-
-impl Drop for Console {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -139,9 +128,7 @@ fn shows_a_cluster_with_a_liar() {
     let cluster = Cluster::create_files_with(options);
     let mut processes = replica_processes(&cluster);
     processes.make_byzantine(2, "client-liar");
-    for id in 0..4 {
-        processes.start(id).expect("the replica starts");
-    }
+    processes.start_all();
     let console = Console::start(&cluster.layout.clients[0], &[]);
     console.expect(200, "/api/trace");
     Runtime::new().expect("threads").block_on(async {
@@ -245,8 +232,7 @@ fn check_receipt(console: &Console) {
 
 #[test]
 fn receipt_is_valid_only_for_what_is_asked() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     processes.expect(0, "put a 1 --receipt written");
     processes.expect(1, "put a 2 --lease 7 --receipt refused");
     let console = Console::start(&cluster.layout.clients[0], &[]);
@@ -269,8 +255,7 @@ fn receipt_is_valid_only_for_what_is_asked() {
 /// EP-9
 #[test]
 fn running_console_refuses_forgery_of_an_ended_epoch() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let console = Console::start(&cluster.layout.clients[0], &[]);
     let receipts = end_first_epoch(&cluster, &processes);
     let verify = |file: &[u8]| {
@@ -288,8 +273,7 @@ fn running_console_refuses_forgery_of_an_ended_epoch() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn client_with_narrow_rights_sees_its_keys_and_a_view_change() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(frequent_checkpoints());
     processes.expect(0, "put own/key value");
     processes.expect(0, "client rights client-1 --allow r:own/ --admin-key keys/admin-0.key");
     let console = Console::start(&cluster.layout.clients[1], &[]);

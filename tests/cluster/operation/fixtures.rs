@@ -5,7 +5,7 @@ mod create;
 mod programs;
 mod refused;
 
-use crate::support::{ReplicaProcesses, copy_directory, quorate, until_found};
+use crate::support::{ReplicaProcesses, copy_directory, run_in, until_found};
 use quorate_config::{ClusterFile, base_file, ports};
 use quorate_core::format;
 use quorate_core::types::Digest;
@@ -15,7 +15,7 @@ use quorate_message::version;
 use quorate_node::internal::ReplicaConfig;
 use quorate_state::StepCause;
 use quorate_state::versions::KEY_HISTORY;
-use quorate_testkit::internal::{Processes, existing_layout};
+use quorate_testkit::internal::existing_layout;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
@@ -57,11 +57,7 @@ fn with_fixtures(version: u16, check: impl Fn(&Path, &Value)) {
 
 /// Runs a command that must succeed, and returns its output.
 fn run(directory: &Path, line: &str) -> String {
-    let output = quorate()
-        .current_dir(directory)
-        .args(line.split_whitespace())
-        .output()
-        .expect("the binary starts");
+    let output = run_in(directory, line);
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -190,9 +186,7 @@ fn snapshot_restores_to_the_same_base_and_version() {
 #[test]
 fn restore_cannot_lower_the_version() {
     with_fixtures(KEY_HISTORY, |directory, _| {
-        let mut restore = quorate();
-        restore.current_dir(directory).args(RESTORE.split(' ')).arg("--set=protocol_version=3");
-        let output = restore.output().expect("the binary starts");
+        let output = run_in(directory, &format!("{RESTORE} --set=protocol_version=3"));
         assert_eq!(output.status.code(), Some(2), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains("cannot lower"), "{output:?}");
     });
@@ -248,15 +242,10 @@ fn replicas_start_from_their_data_directories() {
         assert_eq!(stored_states(directory), expected["stored-states"]);
         use_free_ports(directory);
         let layout = existing_layout(directory).expect("valid files").expect("a cluster");
-        let processes = Processes::new(env!("CARGO_BIN_EXE_quorate").into(), layout);
-        let mut processes = ReplicaProcesses(processes.expect("a valid configuration"));
-        for id in 0..4 {
-            processes.start(id).expect("the replica starts");
-        }
+        let mut processes = ReplicaProcesses::new(env!("CARGO_BIN_EXE_quorate"), layout);
+        processes.start_all();
         until_found("all replicas vote", || {
-            for id in 0..4 {
-                processes.require_alive(id).expect("the replica runs");
-            }
+            processes.require_all_alive();
             let status = |id| quorate_testkit::internal::admin::status(processes.admin(id));
             (0..4).all(|id| status(id).is_ok_and(|status| status.is_voting())).then_some(())
         });

@@ -1,8 +1,8 @@
 //! Snapshots and ledgers of a running cluster (LG).
 
 use crate::support::{
-    Cluster, ReplicaProcesses, TEST_TIMEOUT, expect_exit, frequent_checkpoints, replace_in_file,
-    replica_processes, start_processes, status_of, until, within,
+    Cluster, ReplicaProcesses, TEST_TIMEOUT, cluster_of_processes, expect_exit,
+    frequent_checkpoints, replica_processes, start_processes, status_of, until, within,
 };
 use quorate_client::internal::{Pace, save_snapshot};
 use quorate_client::{Client, KeyValueClient, Ledger, LedgerError, LedgerEvent};
@@ -79,8 +79,7 @@ async fn read_to_present(ledger: &mut Ledger) -> Result<Vec<LedgerEvent>, Ledger
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_before_the_first_checkpoint_survives_failed_saves() {
-    let cluster = Cluster::create_files(Parameters::default());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
     let last = write(&cluster.client(0).await, 3).await;
     let backups = cluster.layout.directory.join("backups");
     fs::create_dir(&backups).expect("a writable disk");
@@ -163,9 +162,7 @@ async fn snapshot_and_ledger_are_complete_under_load_with_a_liar_and_a_new_epoch
     let cluster = Cluster::create_files(frequent_checkpoints());
     let mut processes = replica_processes(&cluster);
     processes.make_byzantine(2, "client-liar");
-    for id in 0..4 {
-        processes.start(id).expect("the replica starts");
-    }
+    processes.start_all();
     let writer = cluster.client(1).await;
     for number in 0..48u8 {
         writer.put(&[b'k', number], &[number; 100_000]).await.expect("written");
@@ -227,8 +224,7 @@ async fn snapshot_and_ledger_are_complete_under_load_with_a_liar_and_a_new_epoch
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, mut processes) = cluster_of_processes(frequent_checkpoints());
     let writer = cluster.client(1).await;
     let directory = cluster.layout.directory.join("ledger");
     let mut follow = processes.command(&["ledger", "follow"]);
@@ -251,9 +247,7 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
 
     write(&writer, 20).await;
     block_in_place(|| processes.terminate_all());
-    for id in 0..4 {
-        processes.start(id).expect("the replica starts");
-    }
+    processes.start_all();
     let last = write(&writer, 20).await;
     run(&processes, 0, "ledger follow ledger --once");
     let (audit, gaps) = verify(&cluster, &directory);
@@ -280,15 +274,10 @@ async fn killed_follower_resumes_after_a_restart_of_the_cluster() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn gap_stops_a_follower_unless_it_is_allowed() {
     let cluster = Cluster::create_files(frequent_checkpoints());
-    for replica in &cluster.layout.replicas {
-        // The log keeps whole segments, and all batches since the saved state.
-        replace_in_file(
-            replica,
-            "[storage]",
-            "[storage]\nledger_bytes = 0\n[testing]\nsegment_bytes = 65536",
-        );
-        replace_in_file(replica, "[settings]", "[settings]\nreplay_bytes = 1");
-    }
+    // The log keeps whole segments, and all batches since the saved state.
+    let storage = "[storage]\nledger_bytes = 0\n[testing]\nsegment_bytes = 65536";
+    cluster.edit_replica_configs("[storage]", storage);
+    cluster.edit_replica_configs("[settings]", "[settings]\nreplay_bytes = 1");
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let writer = cluster.client(1).await;
     let directory = cluster.layout.directory.join("ledger");
@@ -355,8 +344,7 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
 /// LG-1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stream_ends_before_the_batch_that_takes_its_right() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let writer = cluster.client(0).await;
     let client = connect(&cluster, 1).await;
     let mut ledger =

@@ -1,11 +1,12 @@
 //! Injects faults, and checks what `quorate status`, `/readyz`, the metrics and the gateway report.
 
-use crate::support::{Cluster, connect, expect_exit, frequent_checkpoints, quorate, until, within};
+use crate::support::{
+    Cluster, connect, expect_exit, frequent_checkpoints, quorate, until, until_some, within,
+};
 use quorate_config::{Layout, ports};
 use quorate_core::types::ReplicaId;
 use quorate_message::Parameters;
 use quorate_net::node_status::NodeStatus;
-use quorate_net::{ConnectionLimits, Endpoint};
 use quorate_node::NodeBuilder;
 use quorate_node::internal::ReplicaConfig;
 use quorate_testkit::internal::admin;
@@ -17,20 +18,18 @@ use tokio::task::block_in_place;
 
 /// Repeats `quorate status` until its output meets a condition, and returns that output.
 pub async fn wait_for_status(layout: &Layout, condition: impl Fn(&Value) -> bool) -> Value {
-    let mut status = Value::Null;
-    until("the expected status", async || {
+    until_some("the expected status", async || {
         let mut command = quorate();
         command
             .args(["status", "-o", "json", "--timeout", "2s", "--config"])
             .arg(&layout.clients[0]);
         let output = block_in_place(|| command.output()).expect("the binary starts");
-        status = serde_json::from_slice(&output.stdout).expect("one object");
+        let status: Value = serde_json::from_slice(&output.stdout).expect("one object");
         println!("{} {} {}", status["health"], status["causes"], status["advice"]);
         assert_eq!(output.status.code(), Some(if status["available"] == true { 0 } else { 3 }));
-        condition(&status)
+        condition(&status).then_some(status)
     })
-    .await;
-    status
+    .await
 }
 
 pub fn has_cause(status: &Value, text: &str) -> bool {
@@ -50,14 +49,11 @@ pub async fn wait_for_page(address: SocketAddr, path: &str, code: u16, text: &st
 pub async fn start_gateway(
     builder: quorate_client::ClientBuilder,
 ) -> (SocketAddr, quorate_client::KeyValueClient) {
-    use quorate_gateway::{Gateway, GatewayOptions, Security};
+    use quorate_gateway::{Gateway, GatewayOptions};
     let cluster = builder.directory().cluster();
     let client = crate::support::connect(builder).await;
     let gateway = Gateway::new(client.clone(), cluster, GatewayOptions::default());
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("an address");
-    tokio::spawn(async move { gateway.serve(listener, Security::NONE).await });
-    (address, client)
+    (crate::gateway::support::listen(&gateway).await, client)
 }
 
 async fn start_with_clocks(seconds_ahead: [u64; 4]) -> Cluster {
@@ -322,10 +318,7 @@ async fn replica_that_lies_to_clients_is_named() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_process_with_the_key_of_a_replica_is_reported() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
-    let config = cluster.config(3);
-    let identity = config.keys().expect("valid keys").identity;
-    let thief = Endpoint::new(config.directory, identity, ConnectionLimits::default())
-        .expect("a listed key");
+    let thief = cluster.replica_endpoint(3);
     let displace_at = async |id: u16| {
         until("the peer notices the thief", async || {
             if let Ok(mut connection) = thief.dial(ReplicaId(id)).await {

@@ -9,7 +9,7 @@ const CALLERS: usize = 32;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn caller_runtime_serves_many_requests_at_once() {
-    let cluster = start().await;
+    let cluster = Cluster::start(frequent_checkpoints()).await;
     let client = cluster.client(0).await;
     for round in 0..8 {
         let tasks = (0..CALLERS).map(|caller| {
@@ -31,7 +31,7 @@ async fn caller_runtime_serves_many_requests_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn nodes_on_caller_runtime_restart_during_writes() {
-    let mut cluster = start().await;
+    let mut cluster = Cluster::start(frequent_checkpoints()).await;
     let client = cluster.client(0).await;
     let mut last = 0;
     for round in 0..2 {
@@ -42,7 +42,7 @@ async fn nodes_on_caller_runtime_restart_during_writes() {
                 let written = client.put(key.as_bytes(), key.as_bytes()).await.expect("written");
                 last = written.seq;
             }
-            start_replica(&mut cluster, id).await;
+            cluster.start_replica(id).await;
             let has_caught_up = |status: &NodeStatus| status.is_voting() && status.executed >= last;
             within("the replica catches up", cluster.node(id).wait_for(has_caught_up)).await;
         }
@@ -51,24 +51,10 @@ async fn nodes_on_caller_runtime_restart_during_writes() {
         cluster.stop_replica(id).await;
     }
     for id in 0..4 {
-        start_replica(&mut cluster, id).await;
+        cluster.start_replica(id).await;
     }
     let got = client.get(b"1 3 9").await.expect("read").item;
     assert_eq!(got.map(|found| found.value), Some("1 3 9".into()));
     cluster.wait_until_executed(last).await;
     assert!((0..4).all(|id| cluster.node(id).status().evidence.is_empty()));
-}
-
-/// Starts a replica that serves its connections on the test's runtime.
-async fn start_replica(cluster: &mut Cluster, id: usize) {
-    let node = cluster.node_builder(id);
-    cluster.start_node(id, node).await;
-}
-
-async fn start() -> Cluster {
-    let mut cluster = Cluster::create_files(frequent_checkpoints());
-    for id in 0..4 {
-        start_replica(&mut cluster, id).await;
-    }
-    cluster
 }

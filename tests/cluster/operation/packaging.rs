@@ -18,7 +18,7 @@ fn read(path: &str) -> String {
 #[cfg(feature = "gateway")]
 mod metrics {
     use super::{ALERTS, Cluster, Parameters, read};
-    use crate::operation::system_services::{Service, free_addresses};
+    use crate::operation::system_services::{free_addresses, start_service};
     use crate::support::{send_http, until, until_found};
     use bytes::Bytes;
     use quorate_testkit::internal::admin;
@@ -90,7 +90,7 @@ mod metrics {
             ["ledger follow l", "snapshot schedule s"].into_iter().zip(free_addresses())
         {
             let line = format!("{command} --metrics {address} --config config/client-0.toml");
-            let _service = Service::start(&cluster, &line);
+            let _service = start_service(&cluster, &line);
             let mut missing = named(command.split(' ').next());
             until_found("the service exports all metrics", || {
                 remove_exported(&mut missing, address);
@@ -165,18 +165,21 @@ fn init_keeps_an_existing_trial_only_on_request() {
     assert!(expect_exit(&cluster.layout, 0, "init --dir new --if-missing").starts_with("Created"));
 }
 
+/// Pipes a file into the volume of founder 0, and returns the exit code.
+fn volume_receive(root: &Path, content: &str, file: &str) -> Option<i32> {
+    let mut command = quorate();
+    command.current_dir(root).args(["volume", "receive", content]);
+    command.args(["--dir", "volume", "--founder", "0"]);
+    let input = File::open(root.join(file)).expect("a file");
+    command.stdin(input).output().expect("it starts").status.code()
+}
+
 #[test]
 fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
     let cluster = Cluster::create_files(Parameters::default());
     let layout = &cluster.layout;
     let root = &cluster.layout.directory;
-    let receive = |file: &str| {
-        let mut command = quorate();
-        command.current_dir(root).args(["volume", "receive", "first-key", "--dir", "volume"]);
-        command.args(["--founder", "0"]);
-        let input = File::open(root.join(file)).expect("a file");
-        command.stdin(input).output().expect("it starts").status.code()
-    };
+    let receive = |file: &str| volume_receive(root, "first-key", file);
     let prepare = "volume prepare --dir volume --cluster config/cluster.toml";
     let mut waiting = quorate();
     waiting.current_dir(root).args(prepare.split(' ')).stdout(Stdio::piped());
@@ -229,20 +232,7 @@ fn volume_of_a_restored_cluster_takes_the_first_key_only_after_its_state() {
         0,
         "volume prepare --dir volume --cluster new/config/cluster.toml --recover",
     );
-    let receive = |content: &str, file: &str| {
-        let mut command = quorate();
-        command.current_dir(root).args([
-            "volume",
-            "receive",
-            content,
-            "--dir",
-            "volume",
-            "--founder",
-            "0",
-        ]);
-        let input = File::open(root.join("new").join(file)).expect("a file");
-        command.stdin(input).output().expect("it starts").status.code()
-    };
+    let receive = |content: &str, file: &str| volume_receive(root, content, &format!("new/{file}"));
     assert_eq!(receive("first-key", "keys/replica-0.key"), Some(1));
     for (state, code) in [("config/cluster.toml", 7), ("config/base.state", 0)] {
         assert!(!root.join("volume/keys/replica.key").exists());

@@ -2,31 +2,20 @@
 //! snapshots.
 
 use crate::support::{
-    Cluster, expect_exit, frequent_checkpoints, quorate, replace_in_file, start_processes,
-    until_found,
+    Background, Cluster, cluster_of_processes, expect_exit, frequent_checkpoints, quorate,
+    replace_in_file, start_processes, until_found,
 };
 use quorate_config::{ClusterFile, ports};
 use quorate_testkit::internal::admin;
 use std::fs;
 use std::net::SocketAddr;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
-/// A process that is killed when it is dropped.
-pub struct Service(Child);
-
-impl Service {
-    pub fn start(cluster: &Cluster, line: &str) -> Service {
-        let mut command = quorate();
-        command.current_dir(&cluster.layout.directory).args(line.split_whitespace());
-        Service(command.stdout(Stdio::null()).spawn().expect("the binary starts"))
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Runs a command in the cluster's directory, until the result is dropped.
+pub fn start_service(cluster: &Cluster, line: &str) -> Background {
+    let mut command = quorate();
+    command.current_dir(&cluster.layout.directory).args(line.split_whitespace());
+    Background::spawn(command.stdout(Stdio::null()))
 }
 
 fn metric(address: SocketAddr, name: &str) -> Option<u64> {
@@ -64,7 +53,7 @@ fn services_save_epochs_in_their_own_directories() {
     let node = "node --config etc/replica.toml --key-dir credentials --state-dir replica";
     let follow =
         "ledger follow ledger --config etc/client.toml --key-dir credentials --state-dir follower";
-    let services = [node, follow].map(|line| Service::start(&cluster, line));
+    let services = [node, follow].map(|line| start_service(&cluster, line));
     until_found("the first key is deleted", || {
         (!root.join("replica/replica-3.key").exists()).then_some(())
     });
@@ -94,7 +83,7 @@ fn schedule_keeps_the_latest_snapshots_through_an_outage() {
     let [address, _] = free_addresses();
     let options = format!("--every 1s --keep 2 --metrics {address} --timeout 2s");
     let line = format!("snapshot schedule backups {options} --config config/client-0.toml");
-    let schedule = Service::start(&cluster, &line);
+    let schedule = start_service(&cluster, &line);
     let metric = |name: &str| metric(address, &format!("quorate_snapshot_{name} "));
     until_found("a failure", || metric("failures_total").filter(|count| *count > 0));
     assert_eq!((metric("time_seconds"), metric("interval_seconds")), (Some(0), Some(1)));
@@ -126,7 +115,7 @@ fn follower_shows_that_it_is_current_while_the_cluster_is_idle() {
     let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let began = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs();
     let line = format!("ledger follow ledger --metrics {address} --config config/client-0.toml");
-    let _follower = Service::start(&cluster, &line);
+    let _follower = start_service(&cluster, &line);
     let time = || metric(address, "quorate_ledger_time_seconds ");
     until_found("a current batch", || time().filter(|time| *time >= began));
     assert!(metric(address, "quorate_ledger_seq ") > Some(0));
@@ -134,8 +123,7 @@ fn follower_shows_that_it_is_current_while_the_cluster_is_idle() {
 
 #[test]
 fn taken_metrics_port_stops_no_backup() {
-    let cluster = Cluster::create_files(frequent_checkpoints());
-    let _processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    let (cluster, _processes) = cluster_of_processes(frequent_checkpoints());
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("an address");
     let options = format!("--once --metrics {address} --timeout 2m --config config/client-0.toml");

@@ -6,7 +6,7 @@ use crate::support::{
 use quorate_client::{ClientBuilder, KeyValueClient};
 use quorate_config::{Layout, ports};
 use quorate_node::internal::ReplicaConfig;
-use quorate_testkit::internal::{Processes, existing_layout, temporary_directory};
+use quorate_testkit::internal::{existing_layout, temporary_directory};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::{env, fmt, fs};
@@ -73,7 +73,7 @@ impl Directory {
             let admin = ReplicaConfig::load(config).expect("a valid configuration").admin;
             replace_in_file(config, &admin.to_string(), &format!("127.0.0.1:{port}"));
         }
-        ReplicaProcesses(Processes::new(release.binary(), layout).expect("valid files"))
+        ReplicaProcesses::new(release.binary(), layout)
     }
 
     /// Takes over client 0 of the cluster from which this one was restored.

@@ -69,9 +69,7 @@ async fn upload_stops_an_upgraded_replica_which_can_then_go_back() {
     let restored = Directory::new();
     let mut successors = restored.create_cluster(Release::Previous, &restore).await;
     successors.set_program(Release::Current.binary());
-    for id in successors.ids() {
-        successors.start(id).expect("the replica starts");
-    }
+    successors.start_all();
     restored.adopt_client_of(processes.layout());
     assert_eq!(restored.run(Release::Current, "get acme/key").await["value"], "value");
     restored.run(Release::Current, "snapshot save check.snapshot").await;

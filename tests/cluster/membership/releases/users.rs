@@ -155,9 +155,7 @@ impl<'a> Users<'a> {
         );
         let restored = Directory::new();
         let mut processes = restored.create_cluster(Release::Current, &line).await;
-        for id in processes.ids() {
-            processes.start(id).expect("the replica starts");
-        }
+        processes.start_all();
         restored.adopt_client_of(old);
         assert_eq!(restored.run(Release::Current, "get founded").await["value"], "yes");
     }
