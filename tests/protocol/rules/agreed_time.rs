@@ -10,7 +10,7 @@ use world::{R0, R2, World, put};
 
 const YEAR: i64 = 365 * 86_400 * 1_000_000;
 
-fn set_clocks(world: &mut World, offsets: [i64; 4]) {
+pub fn set_clocks(world: &mut World, offsets: [i64; 4]) {
     for (node, offset) in world.nodes.iter_mut().zip(offsets) {
         node.wall_offset = offset;
     }

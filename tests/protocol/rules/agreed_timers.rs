@@ -30,6 +30,13 @@ fn submit(world: &mut World, number: u64, operations: &[&[u8]]) {
     world.submit_to_all(&request);
 }
 
+/// A cluster whose client 0 has asked for a lease of this length, and for the key.
+fn with_leased_key(seconds: u64) -> World {
+    let mut world = World::new(4);
+    submit(&mut world, 1, &[&grant(seconds), &attach()]);
+    world
+}
+
 /// The number of replicas that have the key.
 fn holders(world: &World) -> usize {
     let has_key = |id: &u16| {
@@ -41,8 +48,7 @@ fn holders(world: &World) -> usize {
 
 #[test]
 fn lease_ends_after_its_time_and_its_keys_are_deleted() {
-    let mut world = World::new(4);
-    submit(&mut world, 1, &[&grant(5), &attach()]);
+    let mut world = with_leased_key(5);
     world.pass(Span::milliseconds(4_900));
     assert_eq!(holders(&world), 4);
     submit(&mut world, 3, &[&lease(LeaseOperation::KeepAlive(LEASE))]);
@@ -58,8 +64,7 @@ fn lease_ends_after_its_time_and_its_keys_are_deleted() {
 /// For a minute, no replica hears from the others.
 #[test]
 fn outage_of_cluster_ends_no_lease() {
-    let mut world = World::new(4);
-    submit(&mut world, 1, &[&grant(5), &attach()]);
+    let mut world = with_leased_key(5);
     world.pass(Span::seconds(1));
     for id in 0..4 {
         world.isolate(ReplicaId(id));
@@ -88,8 +93,7 @@ fn keep_window_full(world: &mut World, number: &mut u64, time: Span) {
 /// TM-4: a faulty primary can delay each checkpoint a little, and its client uses up the new room.
 #[test]
 fn window_that_is_filled_again_and_again_keeps_no_lease_alive() {
-    let mut world = World::new(4);
-    submit(&mut world, 1, &[&grant(5), &attach()]);
+    let mut world = with_leased_key(5);
     let mut number = 0;
     for _ in 0..3 {
         keep_window_full(&mut world, &mut number, Span::seconds(3));
@@ -100,8 +104,7 @@ fn window_that_is_filled_again_and_again_keeps_no_lease_alive() {
 /// TM-4: two replicas have slow or full disks, so nobody can renew a lease.
 #[test]
 fn window_that_stays_full_ends_no_lease() {
-    let mut world = World::new(4);
-    submit(&mut world, 1, &[&grant(6), &attach()]);
+    let mut world = with_leased_key(6);
     keep_window_full(&mut world, &mut 0, Span::seconds(20));
     world.pass(Span::seconds(1));
     assert_eq!(holders(&world), 4);
@@ -126,8 +129,7 @@ fn slow_primary_keeps_no_lease_alive() {
 /// All replicas restart, and measure the whole time again.
 #[test]
 fn lease_survives_restart_of_cluster_and_ends_later() {
-    let mut world = World::new(4);
-    submit(&mut world, 1, &[&grant(5), &attach()]);
+    let mut world = with_leased_key(5);
     world.pass(Span::seconds(4));
     for id in 0..4 {
         world.restart(ReplicaId(id));
@@ -167,6 +169,14 @@ fn lease_expires_although_the_backups_fetch_the_state_in_turn() {
     assert_eq!(holders(&world), 0);
 }
 
+/// Decides the item at the next number, and returns that number.
+fn decide(solo: &mut Solo, item: BatchItem) -> Seq {
+    let batch = Batch::new(solo.wall(), vec![item]);
+    let seq = solo.executed() + 1;
+    solo.decide(0, seq, &batch);
+    Seq(seq)
+}
+
 /// With four replicas, one may be faulty. So two must report the end.
 #[test]
 fn one_replica_cannot_end_a_lease_and_renewals_void_its_reports() {
@@ -176,15 +186,11 @@ fn one_replica_cannot_end_a_lease_and_renewals_void_its_reports() {
     let mut order = |solo: &mut Solo, operation: &[u8]| {
         number += 1;
         let request = solo.request(0, number, number - 1, &[operation]);
-        let batch = solo.batch_of(&[&request]);
-        let seq = solo.executed() + 1;
-        solo.decide(0, seq, &batch);
-        Seq(seq)
+        decide(solo, BatchItem::Request(request))
     };
     let report = |solo: &mut Solo, replica: u16, started: Seq| {
         let report = BatchItem::TimerReport(solo.timer_report(replica, &[(LEASE.0, started)]));
-        let batch = Batch::new(solo.wall(), vec![report]);
-        solo.decide(0, solo.executed() + 1, &batch);
+        decide(solo, report);
     };
     let first = order(&mut solo, &grant(5));
     for _ in 0..3 {
@@ -230,12 +236,6 @@ fn reports_of_timers_do_not_excuse_a_withheld_key() {
     let key = solo.next_key(2, 0);
     assert_eq!(solo.peer(2, PeerMessage::NextKey(key)).reject(), None);
     let step = Span(solo.replica().view_change_timeout().0 * 3 / 4);
-    let decide = |solo: &mut Solo, item: BatchItem| {
-        let batch = Batch::new(solo.wall(), vec![item]);
-        let seq = solo.executed() + 1;
-        solo.decide(0, seq, &batch);
-        Seq(seq)
-    };
     let reasons = (1..=7).map(|number| {
         let operation = lease(LeaseOperation::Grant(LeaseId(number), Span::seconds(2)));
         let request = solo.request(0, number, number - 1, &[&operation]);
@@ -251,8 +251,7 @@ fn reports_of_timers_do_not_excuse_a_withheld_key() {
 /// TM-2: the replica measured the first start, and skips the renewal by a state transfer.
 #[test]
 fn renewal_within_a_state_transfer_restarts_the_measurement() {
-    let mut world = World::new(4);
-    submit(&mut world, 1, &[&grant(5), &attach()]);
+    let mut world = with_leased_key(5);
     world.pass(Span::seconds(3));
     world.isolate(ReplicaId(3));
     submit(&mut world, 3, &[&lease(LeaseOperation::KeepAlive(LEASE))]);
@@ -268,11 +267,9 @@ fn renewal_within_a_state_transfer_restarts_the_measurement() {
 fn deadline_of_a_report_counts_from_the_end_of_its_timer() {
     let mut solo = Solo::new(1);
     let later = lease(LeaseOperation::Grant(LeaseId(8), Span::seconds(3)));
-    solo.decide(0, 1, &solo.batch_of(&[&solo.request(0, 1, 0, &[&grant(2), &later])]));
+    solo.decide_requests(1, &[&solo.request(0, 1, 0, &[&grant(2), &later])]);
     let tenths = (1..200).find(|tenths| {
-        for by in solo.others() {
-            solo.peer(by, solo.status_message());
-        }
+        solo.others_send_status(0, 0);
         if *tenths == 59 {
             let report = BatchItem::TimerReport(solo.timer_report(1, &[(LEASE.0, Seq(1))]));
             solo.decide(0, 2, &Batch::new(solo.wall(), vec![report]));

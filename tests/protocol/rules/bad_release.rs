@@ -1,5 +1,6 @@
 //! A cluster survives two releases that execute an operation differently: rules CP-9 and CP-10.
 
+use crate::saved_states::signed;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq, Span};
 use quorate_kv::KeyValue;
 use quorate_message::PeerMessage;
@@ -79,10 +80,6 @@ fn assert_continues(world: &mut World) {
         world.digests().windows(2).all(|pair| pair[0] == pair[1])
     });
     assert!(world.running().all(|replica| replica.evidence().is_empty()));
-}
-
-fn signed(out: &Out) -> Vec<u64> {
-    out.checkpoints().iter().map(|vote| vote.seq.0).collect()
 }
 
 /// CP-9: nobody hears of the split before the window is full.
@@ -168,15 +165,12 @@ fn replica_signs_a_state_whose_predecessor_it_lacks() {
 }
 
 fn decide_rare_operation(solo: &mut Solo, seq: u64) {
-    let batch = solo.batch_of(&[&solo.request(1, 1, 0, &[&rare_operation()])]);
-    solo.decide(0, seq, &batch);
+    solo.decide_requests(seq, &[&solo.request(1, 1, 0, &[&rare_operation()])]);
 }
 
 fn restart_with(solo: &mut Solo, release: Release) -> Out {
     solo.service = Arc::new(release);
-    let mut out = solo.start();
-    out.extend(solo.answer_start());
-    out
+    solo.restart()
 }
 
 /// CP-10
@@ -221,7 +215,7 @@ fn fetched_state_is_not_computed_again() {
 fn last_state_of_an_epoch_is_computed_again_after_a_crash() {
     let mut solo = Solo::new(1);
     restart_with(&mut solo, Release::New);
-    solo.order_next_key(1, &solo.next_key(3, 1));
+    solo.order_lost_disk(1);
     solo.advance_to(24);
     decide_rare_operation(&mut solo, 25);
     assert_eq!(signed(&solo.decide_up_to(40)), [32]);
@@ -271,16 +265,12 @@ fn split_with_a_certificate_for_each_side_ends_with_the_later_one() {
     install(&mut world, Release::New, &[R1]);
     world.hold(|flight| matches!(&flight.message, PeerMessage::Checkpoint(vote) if vote.body.by == R2 && vote.body.seq == Seq(24)));
     install(&mut world, Release::New, &[R2]);
-    for to in [R0, R1, R2] {
-        world.inject(R3, to, late_vote.clone());
-    }
+    world.inject_each(R3, &[R0, R1, R2], &late_vote);
     world.release();
     world.pass(Span::seconds(1));
     assert!(world.running().all(|replica| replica.is_diverged()));
 
     let vote = world.checkpoint(R3, 24, world.node(R0).state_at(24).digest());
-    for to in [R0, R1, R2] {
-        world.inject(R3, to, PeerMessage::Checkpoint(vote.clone()));
-    }
+    world.inject_each(R3, &[R0, R1, R2], &PeerMessage::Checkpoint(vote));
     assert_continues(&mut world);
 }

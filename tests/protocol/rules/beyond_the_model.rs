@@ -3,11 +3,11 @@
 
 use quorate_core::types::{Epoch, Seq, Span};
 use quorate_core::wire;
+use quorate_message::Command;
 use quorate_message::epoch::CONFIGURATION;
-use quorate_message::{Command, PeerMessage};
 use quorate_replica::{Participation, Record};
 use quorate_state::state::system_key;
-use world::solo::{Solo, parts_asked};
+use world::solo::Solo;
 
 /// ST-6: such a primary would not know that it has used the number.
 #[test]
@@ -17,7 +17,7 @@ fn replica_halts_if_its_log_has_a_vote_before_the_new_view() {
         solo.others_complain(1);
         solo.view_change_from(2, 1);
         solo.view_change_from(3, 1);
-        solo.submit(&solo.write(0, 1));
+        solo.submit_write(0, 1);
 
         let log = &mut solo.disk.log;
         let place = log.iter().position(|record| matches!(record, Record::NewView(_)));
@@ -35,8 +35,7 @@ fn decided_batch_with_a_malformed_command_is_executed() {
     let mut solo = Solo::new(1);
     let mut operation = Command::Overview.to_operation().to_vec();
     operation.push(0xff);
-    let batch = solo.batch_of(&[&solo.request(0, 1, 0, &[&operation])]);
-    solo.decide(0, 1, &batch);
+    solo.decide_requests(1, &[&solo.request(0, 1, 0, &[&operation])]);
     assert_eq!(solo.replica().executed(), Seq(1));
 }
 
@@ -52,12 +51,8 @@ fn certified_state_with_an_invalid_configuration_begins_no_epoch() {
     let mut solo = Solo::new(1);
     solo.status_from(0, 0, 8, 8);
     solo.pass(Span::seconds(2));
-    let out = solo.peer(0, PeerMessage::Stable(solo.certified(8, tree.digest())));
-    let mut asked = parts_asked(&out);
-    while let Some((from, path)) = asked.pop() {
-        let part = tree.part(&path, 256 << 10).expect("the tree has the part");
-        asked.extend(parts_asked(&solo.peer(from, PeerMessage::Part(Seq(8), path, part))));
-    }
+    let out = solo.stable_from(0, 8, tree.digest());
+    solo.serve_state(8, &tree, &out);
     assert_eq!(solo.replica().executed(), Seq(8));
     assert_eq!(solo.replica().epoch().number(), Epoch::FIRST);
 }

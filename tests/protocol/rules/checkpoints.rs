@@ -117,8 +117,7 @@ fn restarted_replica_signs_no_conflicting_checkpoint() {
     assert_eq!(solo.executed(), 0);
     let mut out = Out::default();
     for seq in 1..=8 {
-        let batch = Batch::new(solo.wall(), vec![BatchItem::Request(solo.write(2, seq))]);
-        out.extend(solo.decide(0, seq, &batch));
+        out.extend(solo.decide_requests(seq, &[&solo.write(2, seq)]));
     }
     assert_eq!(solo.executed(), 8);
     out.extend(solo.pass(Span::seconds(3)));
@@ -131,8 +130,7 @@ fn log_is_compacted_after_state_is_on_disk() {
     let mut solo = with_slow_disk(1);
     let saves = solo.decide_up_to(8).saves;
     let digest = solo.replica().state().digest();
-    let certificate = solo.certified(8, digest);
-    let out = solo.peer(2, PeerMessage::Stable(certificate));
+    let out = solo.stable_from(2, 8, digest);
     assert_eq!(solo.stable(), 0);
     assert!(out.compaction.is_none());
     let out = solo.saved(saves[0].clone());
@@ -174,8 +172,7 @@ fn data_below_stable_checkpoint_is_deleted() {
         let batch = solo.batch(seq);
         solo.propose(0, seq, &batch);
         solo.prepare_from(2, 0, seq, batch.digest());
-        solo.commit_from(2, 0, seq, batch.digest());
-        solo.commit_from(3, 0, seq, batch.digest());
+        solo.commits_from(&[2, 3], 0, seq, batch.digest());
         requests.push(batch);
     }
     assert_eq!(solo.executed(), 9);
@@ -193,13 +190,11 @@ fn diverged_replica_stops_and_fetches_correct_state() {
     donor.advance_to(8);
     let mut solo = Solo::new(1);
     solo.decide_up_to(7);
-    let other = Batch::new(solo.wall(), vec![BatchItem::Request(solo.write(2, 1))]);
-    solo.decide(0, 8, &other);
+    solo.decide_requests(8, &[&solo.write(2, 1)]);
     let certified = donor.state_at(8).digest();
     let own = solo.replica().state().digest();
     assert_ne!(certified, own);
-    let certificate = solo.certified(8, certified);
-    let mut out = solo.peer(2, PeerMessage::Stable(certificate));
+    let mut out = solo.stable_from(2, 8, certified);
     assert!(out.notices.contains(&Notice::Diverged { seq: Seq(8), certified, own }));
     assert!(solo.replica().is_diverged());
     assert!(solo.replica().is_in_transfer());
@@ -211,19 +206,12 @@ fn diverged_replica_stops_and_fetches_correct_state() {
     // It neither executes nor signs checkpoints.
     let mut stopped = Out::default();
     for seq in 9..=16 {
-        let batch = solo.batch(seq);
-        stopped.extend(solo.decide(0, seq, &batch));
+        stopped.extend(solo.decide_write(seq));
     }
     assert!(stopped.executed().is_empty());
     assert!(stopped.checkpoints().is_empty());
     // It fetches the certified state, and then continues.
-    let mut asked = world::solo::parts_asked(&out);
-    while let Some((from, path)) = asked.pop() {
-        let part = donor.state_at(8).part(&path, 1 << 18).expect("the donor has it");
-        let step = solo.peer(from, PeerMessage::Part(Seq(8), path, part));
-        asked.extend(world::solo::parts_asked(&step));
-        out.extend(step);
-    }
+    out.extend(solo.serve_state(8, donor.state_at(8), &out));
     assert!(!solo.replica().is_diverged());
     assert_eq!(solo.stable(), 8);
     assert_eq!(solo.executed(), 16);
@@ -252,36 +240,24 @@ fn state_digest_covers_data_sessions_time_history_and_next_keys() {
     let with = |solo: &Solo, seq: u64, time: u64| {
         Batch::new(Timestamp(base + time), vec![BatchItem::Request(plain(solo, seq))])
     };
+    let ending_with = |item: fn(&Solo) -> BatchItem| {
+        digest_after(|solo, seq| match seq {
+            8 => Batch::new(Timestamp(base + 9), vec![item(solo)]),
+            _ => with(solo, seq, 9),
+        })
+    };
     let all = [
         digest_after(|solo, seq| with(solo, seq, 9)),
         digest_after(|solo, seq| with(solo, seq, if seq == 8 { 10 } else { 9 })),
         // Another time in the middle, so only the hash chain of the batches differs.
         digest_after(|solo, seq| with(solo, seq, if seq == 3 { 8 } else { 9 })),
         // Another value.
-        digest_after(|solo, seq| match seq {
-            8 => Batch::new(
-                Timestamp(base + 9),
-                vec![BatchItem::Request(solo.request(0, 8, 7, &[&put("a", "c")]))],
-            ),
-            _ => with(solo, seq, 9),
-        }),
+        ending_with(|solo| BatchItem::Request(solo.request(0, 8, 7, &[&put("a", "c")]))),
         // A lower acknowledged number.
-        digest_after(|solo, seq| match seq {
-            8 => Batch::new(
-                Timestamp(base + 9),
-                vec![BatchItem::Request(solo.request(0, 8, 6, &[&put("a", "b")]))],
-            ),
-            _ => with(solo, seq, 9),
-        }),
+        ending_with(|solo| BatchItem::Request(solo.request(0, 8, 6, &[&put("a", "b")]))),
         // An announced key; then the same with another key.
-        digest_after(|solo, seq| match seq {
-            8 => Batch::new(Timestamp(base + 9), vec![BatchItem::NextKey(solo.next_key(3, 0))]),
-            _ => with(solo, seq, 9),
-        }),
-        digest_after(|solo, seq| match seq {
-            8 => Batch::new(Timestamp(base + 9), vec![BatchItem::NextKey(solo.next_key(3, 1))]),
-            _ => with(solo, seq, 9),
-        }),
+        ending_with(|solo| BatchItem::NextKey(solo.next_key(3, 0))),
+        ending_with(|solo| BatchItem::NextKey(solo.next_key(3, 1))),
     ];
     for (index, digest) in all.iter().enumerate() {
         assert!(!all[..index].contains(digest), "{index}");
@@ -305,8 +281,7 @@ fn state_digest_covers_parameters() {
 #[test]
 fn primary_proposes_empty_batches_until_epoch_ends() {
     let mut solo = Solo::new(0);
-    let next = solo.next_key(3, 1);
-    let proposals = solo.order_next_key(1, &next).proposals();
+    let proposals = solo.order_lost_disk(1).proposals();
     assert!(proposals.len() as u64 > solo.settings.pipeline, "they share syncs of the log");
     assert!(proposals.iter().all(|(_, batch)| batch.is_empty()));
 }
@@ -318,7 +293,7 @@ fn primary_hurries_to_the_end_once_a_quorum_has_little_to_save() {
     let slow = StatusMessage { has_much_to_save: true, ..solo.status(0, 0, 0) };
     solo.hear_status(1, slow.clone());
     solo.hear_status(2, slow);
-    assert_eq!(solo.order_next_key(1, &solo.next_key(3, 1)).proposals().len(), 0);
+    assert_eq!(solo.order_lost_disk(1).proposals().len(), 0);
     let timeout = solo.replica().view_change_timeout();
     assert_eq!(solo.pass(timeout.halved()).proposals().len(), 1, "the backups see progress");
 
@@ -337,14 +312,14 @@ fn replica_saves_its_stable_state_as_soon_as_the_epoch_must_end() {
             assert!(solo.stabilise(seq).saves.is_empty());
         }
     }
-    let saves = solo.order_next_key(97, &solo.next_key(3, 1)).saves;
+    let saves = solo.order_lost_disk(97).saves;
     assert_eq!(Vec::from_iter(saves.iter().map(|save| save.seq)), [Seq(96)]);
 }
 
 /// CP-4, VC-2.
 #[test]
 fn backup_leaves_primary_that_owes_empty_batches() {
-    let mut solo = before_end_of_epoch(1);
+    let mut solo = Solo::before_end_of_epoch(1);
     let timeout = solo.replica().view_change_timeout();
     assert!(solo.pass(Span(timeout.0 - 1)).complaints().is_empty());
     assert_eq!(solo.pass(Span(1)).complaints(), [(1, ViewChangeReason::Silence)]);
@@ -354,7 +329,7 @@ fn backup_leaves_primary_that_owes_empty_batches() {
 /// report a missing proposal before its timer expires.
 #[test]
 fn backup_that_expects_empty_batches_sends_status_often() {
-    let mut solo = before_end_of_epoch(1);
+    let mut solo = Solo::before_end_of_epoch(1);
     let timeout = solo.replica().view_change_timeout();
     let interval = solo.settings.status_interval;
     let statuses = (1..timeout.0 / interval.0).filter(|_| {
@@ -408,10 +383,7 @@ fn stable_checkpoint_is_sent_on_request() {
     let mut solo = Solo::new(1);
     solo.advance_to(8);
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Stable(Seq(7))));
-    assert_eq!(
-        out.pick(|message| matches!(message, PeerMessage::Stable(_)).then_some(())).len(),
-        1
-    );
+    assert_eq!(out.count(|message| matches!(message, PeerMessage::Stable(_))), 1);
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Stable(Seq(8))));
     assert_eq!(out.reject(), Some(DropReason::NotHere));
 }
@@ -431,12 +403,4 @@ fn digest_after(batches: impl Fn(&Solo, u64) -> Batch) -> Digest {
         solo.decide(0, seq, &batch);
     }
     solo.state_at(8).digest()
-}
-
-/// A replica in an epoch that ends at 40, because replica 3 lost its disk.
-fn before_end_of_epoch(id: u16) -> Solo {
-    let mut solo = Solo::new(id);
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
-    solo
 }

@@ -1,7 +1,8 @@
 //! Tests of clients that are added, changed and revoked while the cluster serves (CM).
 
 use crate::commands::{
-    administer, approved, key, keys_for, next_request, order, party, request, revoke, set_rights,
+    administer, approved, key, keys_for, limit, next_request, order, party, request, revoke,
+    set_rights,
 };
 use quorate_core::types::{ClientId, ReplicaId, RequestNumber, Span, View};
 use quorate_kv::{Action, Field, KvOperation, KvRefusal, KvResult, Range, Sort};
@@ -25,11 +26,6 @@ fn rotation(cluster: &Cluster, name: &str, overlap: Span) -> Change {
         request: keys_for(cluster, name, party("admin-0"), 70),
         overlap,
     })
-}
-
-fn limit(solo: &mut Solo, client: u32, rights: Rights) {
-    let change = set_rights(solo, client, rights);
-    administer(solo, change).expect("allowed");
 }
 
 #[test]
@@ -70,17 +66,13 @@ fn replaced_keys_are_valid_for_the_given_time() {
     add(&mut solo, "new", 60).expect("allowed");
     let replace = rotation(&solo, "new", Span::seconds(5));
     administer(&mut solo, replace).expect("allowed");
-    let mut is_served = |number, seed| {
-        let request = request(&solo, NEW, &key(seed), number, &put("a", "1"));
-        !order(&mut solo, &request).replies().is_empty()
+    let is_served = |solo: &mut Solo, number, seed| {
+        let request = request(solo, NEW, &key(seed), number, &put("a", "1"));
+        !order(solo, &request).replies().is_empty()
     };
-    assert!(is_served(1, 60) && is_served(2, 70));
+    assert!(is_served(&mut solo, 1, 60) && is_served(&mut solo, 2, 70));
     solo.now = solo.now.plus(Span::seconds(6));
-    let mut is_served = |number, seed| {
-        let request = request(&solo, NEW, &key(seed), number, &put("a", "1"));
-        !order(&mut solo, &request).replies().is_empty()
-    };
-    assert!(!is_served(3, 60) && is_served(3, 70));
+    assert!(!is_served(&mut solo, 3, 60) && is_served(&mut solo, 3, 70));
 }
 
 #[test]
@@ -93,9 +85,7 @@ fn client_with_maximum_rate_is_refused_and_told_when_to_try_again() {
         number += 1;
         solo.now = solo.now.plus(Span::seconds(seconds));
         let request = solo.request(2, number, number - 1, &[&put("a", "1")]);
-        let outcome = order(&mut solo, &request).replies().pop().expect("a reply").outcome;
-        let ReplyOutcome::Executed(result) = outcome else { panic!("{outcome:?}") };
-        KvResult::from_bytes(&result).expect("a result")
+        result_in(order(&mut solo, &request).replies().pop().expect("a reply"))
     };
     let denial = Denial::RateLimited { retry_after: Span::milliseconds(250) };
     let refused = KvResult::Refused(KvRefusal::Denied(denial));
@@ -112,11 +102,7 @@ fn client_without_maximum_rate_is_refused_after_reading_many_entries() {
     let mut results_of = |client, first, operations: &[Vec<u8>]| {
         let operations: Vec<&[u8]> = operations.iter().map(Vec::as_slice).collect();
         let request = solo.request(client, first, first - 1, &operations);
-        let result = |reply: Reply| match reply.outcome {
-            ReplyOutcome::Executed(result) => KvResult::from_bytes(&result).expect("a result"),
-            outcome => panic!("{outcome:?}"),
-        };
-        order(&mut solo, &request).replies().into_iter().map(result).collect::<Vec<_>>()
+        order(&mut solo, &request).replies().into_iter().map(result_in).collect::<Vec<_>>()
     };
     for first in (1..=4_200).step_by(210) {
         let puts: Vec<_> = (first..first + 210).map(|key| put(&key.to_string(), "x")).collect();
@@ -144,8 +130,11 @@ fn client_needs_an_unused_name_and_unused_keys() {
 /// A result of the key-value service for this operation of client 3.
 fn result_of(solo: &mut Solo, number: u64, operation: &[u8]) -> KvResult {
     let request = request(solo, ClientId(3), &client_key(3), number, operation);
-    let outcome = order(solo, &request).replies().pop().expect("a reply").outcome;
-    let ReplyOutcome::Executed(result) = outcome else { panic!("{outcome:?}") };
+    result_in(order(solo, &request).replies().pop().expect("a reply"))
+}
+
+fn result_in(reply: Reply) -> KvResult {
+    let ReplyOutcome::Executed(result) = reply.outcome else { panic!("{reply:?}") };
     KvResult::from_bytes(&result).expect("a result")
 }
 

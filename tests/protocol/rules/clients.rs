@@ -15,8 +15,7 @@ use world::solo::{Behind, Out, SESSION, Solo, get, put};
 fn stored_reply_is_sent_for_repeated_request() {
     let mut solo = Solo::new(1);
     let request = solo.write(0, 1);
-    let batch = solo.batch_of(&[&request]);
-    let first = solo.decide(0, 1, &batch).replies();
+    let first = solo.decide_requests(1, &[&request]).replies();
     let out = solo.submit(&request);
     assert_eq!(out.reject(), Some(DropReason::Acknowledged));
     assert_eq!(out.replies(), first);
@@ -30,12 +29,10 @@ fn acknowledged_request_is_not_executed_or_answered() {
     let mut solo = Solo::new(1);
     let first = solo.write(0, 1);
     let second = solo.write(0, 2);
-    let batch = solo.batch_of(&[&first, &second]);
-    solo.decide(0, 1, &batch);
+    solo.decide_requests(1, &[&first, &second]);
     assert_eq!(solo.replica().state().acknowledged(ClientId(0), SESSION), RequestNumber(1));
     assert!(solo.submit(&first).replies().is_empty());
-    let again = solo.batch_of(&[&solo.request(0, 1, 0, &[&put("k0", "other")])]);
-    let out = solo.decide(0, 2, &again);
+    let out = solo.decide_requests(2, &[&solo.request(0, 1, 0, &[&put("k0", "other")])]);
     assert_eq!(out.executed(), [2]);
     assert!(out.replies().is_empty());
 }
@@ -55,7 +52,7 @@ fn refusal_of_unlisted_key_waits_for_committed_batches() {
     let mut solo = without_client_three(1);
     let batch = solo.batch(9);
     solo.prepare_batch(0, 9, &batch);
-    assert_eq!(solo.submit(&solo.write(3, 1)).to_clients(), []);
+    assert_eq!(solo.submit_write(3, 1).to_clients(), []);
     let refused = ToClient::Refused(Epoch::FIRST, RequestNumber(1), SessionRefusal::Unlisted);
     assert!(solo.decide(0, 9, &batch).to_clients().contains(&(ClientId(3), refused)));
 }
@@ -69,8 +66,7 @@ fn request_stops_waiting_when_its_number_is_executed() {
     solo.submit(&first);
     assert_eq!(solo.submit(&second).reject(), Some(DropReason::Duplicate));
     assert_eq!(solo.replica().memory_usage().waiting, 1);
-    let batch = solo.batch_of(&[&second]);
-    solo.decide(0, 1, &batch);
+    solo.decide_requests(1, &[&second]);
     assert_eq!(solo.replica().memory_usage().waiting, 0);
     assert!(solo.pass(Span::seconds(30)).complaints().is_empty());
 }
@@ -84,8 +80,7 @@ fn request_stops_waiting_when_its_number_is_acknowledged() {
         solo.submit(&request);
     }
     let later = solo.request(0, 9, 8, &[&put("a", "c")]);
-    let batch = solo.batch_of(&[&later]);
-    solo.decide(0, 1, &batch);
+    solo.decide_requests(1, &[&later]);
     assert_eq!(solo.replica().memory_usage().waiting, 0);
 }
 
@@ -96,8 +91,7 @@ fn request_stops_waiting_when_it_is_refused_at_execution() {
     let request = solo.request(0, 2, 0, &[&put("a", "b")]);
     solo.submit(&request);
     assert_eq!(solo.replica().memory_usage().waiting, 1);
-    let batch = solo.batch_of(&[&request]);
-    solo.decide(0, 1, &batch);
+    solo.decide_requests(1, &[&request]);
     assert_eq!(solo.replica().memory_usage().waiting, 0);
     assert!(solo.pass(Span::seconds(30)).complaints().is_empty());
 }
@@ -108,16 +102,14 @@ fn overlapping_requests_execute_each_number_once() {
     let mut solo = Solo::new(1);
     let first = solo.request(0, 1, 0, &[&put("a", "1"), &put("a", "2")]);
     let retry = solo.request(0, 2, 0, &[&put("a", "two"), &put("a", "3")]);
-    let batch = solo.batch_of(&[&first]);
-    let out = solo.decide(0, 1, &batch);
+    let out = solo.decide_requests(1, &[&first]);
     assert_eq!(numbers(&out), [1, 2]);
     let out = solo.submit(&retry);
     let stored = &out.replies()[0];
     assert_eq!(numbers(&out), [2]);
     assert_eq!((stored.seq, stored.operation), (Seq(1), first.body.digest_of(&put("a", "2"))));
     assert_eq!(solo.replica().memory_usage().waiting, 1, "number 3 was not executed");
-    let batch = solo.batch_of(&[&retry]);
-    let out = solo.decide(0, 2, &batch);
+    let out = solo.decide_requests(2, &[&retry]);
     assert_eq!(numbers(&out), [3]);
     assert_eq!(out.replies()[0].seq, Seq(2));
 }
@@ -128,8 +120,7 @@ fn operations_of_one_request_execute_in_order_and_together() {
     let mut solo = Solo::new(1);
     let bundle = solo.request(0, 1, 0, &[&put("a", "1"), &get("a"), &put("a", "2"), &get("a")]);
     let other = solo.request(1, 1, 0, &[&put("a", "x")]);
-    let batch = solo.batch_of(&[&bundle, &other]);
-    let replies = solo.decide(0, 1, &batch).replies();
+    let replies = solo.decide_requests(1, &[&bundle, &other]).replies();
     let result = |index: usize| match &replies[index].outcome {
         ReplyOutcome::Executed(result) => KvResult::from_bytes(result).expect("a result"),
         other => panic!("{other:?}"),
@@ -153,11 +144,9 @@ fn rejects_request_that_acknowledges_itself() {
 #[test]
 fn acknowledgement_takes_effect_at_execution() {
     let mut solo = Solo::new(1);
-    let batch = solo.batch_of(&[
-        &solo.request(0, 1, 0, &[&put("a", "1")]),
-        &solo.request(0, 2, 0, &[&put("a", "2")]),
-    ]);
-    solo.decide(0, 1, &batch);
+    let first = solo.request(0, 1, 0, &[&put("a", "1")]);
+    let second = solo.request(0, 2, 0, &[&put("a", "2")]);
+    solo.decide_requests(1, &[&first, &second]);
     let duplicate = solo.request(0, 2, 1, &[&put("a", "2")]);
     let next = solo.request(0, 3, 1, &[&put("a", "3")]);
     solo.submit(&next);
@@ -207,12 +196,10 @@ fn waiting_requests_of_one_client_are_limited() {
     let parameters = Parameters { client_window: 20, bundle_operations: 4, ..parameters() };
     let mut solo = Solo::with(4, 1, parameters, ReplicaSettings::default());
     for number in 1..=200 {
-        let request = solo.write(0, number);
-        solo.submit(&request);
+        solo.submit_write(0, number);
     }
     assert_eq!(solo.replica().memory_usage().waiting, 80);
-    let request = solo.write(1, 1);
-    assert_eq!(solo.submit(&request).reject(), None);
+    assert_eq!(solo.submit_write(1, 1).reject(), None);
 }
 
 /// CM-2, K7.
@@ -220,8 +207,7 @@ fn waiting_requests_of_one_client_are_limited() {
 fn request_of_unlisted_client_is_refused_with_reason() {
     let mut solo = without_client_three(1);
     let waiting = solo.replica().memory_usage().waiting;
-    let request = solo.write(3, 1);
-    let out = solo.submit(&request);
+    let out = solo.submit_write(3, 1);
     assert_eq!(
         out.to_clients(),
         [(
@@ -245,8 +231,7 @@ fn rejects_request_numbers_near_integer_limit() {
 fn replica_replies_after_state_transfer_to_older_request() {
     let mut behind = Behind::new(1);
     behind.finish();
-    let request = behind.solo.write(0, 40);
-    let out = behind.solo.submit(&request);
+    let out = behind.solo.submit_write(0, 40);
     assert_eq!(numbers(&out), [40]);
 }
 
@@ -260,8 +245,7 @@ pub fn without_client_three(id: u16) -> Solo {
     state.set_client(ClientId(3), revoked, Seq(8));
     let mut other = Solo::before_start(4, id, parameters(), ReplicaSettings::default());
     other.disk.states.insert(Seq(8), state.tree().clone());
-    let _ = other.start();
-    let _ = other.answer_start();
+    other.restart();
     assert_eq!(other.executed(), 8);
     other
 }

@@ -158,3 +158,9 @@ pub fn set_rights(solo: &Solo, client: u32, to: Rights) -> Change {
 pub fn revoke(client: &str, owner: Owner) -> ClientChange {
     ClientChange::Revoke { name: client.parse().expect("a valid name"), owner }
 }
+
+/// The only first administrator gives a first client these rights.
+pub fn limit(solo: &mut Solo, client: u32, rights: Rights) {
+    let change = set_rights(solo, client, rights);
+    administer(solo, change).expect("allowed");
+}

@@ -250,8 +250,7 @@ fn epoch_ends_at_first_checkpoint_one_window_after_lost_disk() {
         let mut solo = Solo::new(1);
         solo.advance_to((r - 1) / 8 * 8);
         solo.decide_up_to(r - 1);
-        let next = solo.next_key(3, 1);
-        solo.order_next_key(r, &next);
+        solo.order_lost_disk(r);
         assert_eq!(solo.replica().agreed().next_epoch.end(), Some(Seq(z)), "executed at {r}");
     }
 }
@@ -259,9 +258,7 @@ fn epoch_ends_at_first_checkpoint_one_window_after_lost_disk() {
 /// EP-16: the window would go further.
 #[test]
 fn no_number_above_end_of_epoch_is_accepted() {
-    let mut solo = Solo::new(2);
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
+    let mut solo = Solo::before_end_of_epoch(2);
     solo.advance_to(32);
     let last = solo.batch(40);
     let above = solo.batch(41);
@@ -291,8 +288,7 @@ fn empty_batches_end_epoch_of_idle_cluster() {
 fn primary_delays_end_of_epoch_for_one_term_at_most() {
     let settings = ReplicaSettings { term: Span::seconds(4), ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 1, parameters(), settings);
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
+    solo.order_lost_disk(1);
     let mut reasons = Vec::new();
     for seq in 2..7 {
         let batch = Batch::new(Timestamp(solo.wall().0 + seq), Vec::new());
@@ -319,19 +315,16 @@ fn primary_that_stays_in_a_new_epoch_gets_no_new_term() {
 /// TM-4: the last checkpoint takes long to become stable, so nobody could renew the lease.
 #[test]
 fn leases_do_not_age_during_the_pause_at_the_end_of_an_epoch() {
-    let mut solo = Solo::new(2);
-    solo.order_next_key(1, &solo.next_key(3, 1));
+    let mut solo = Solo::before_end_of_epoch(2);
     solo.advance_to(32);
     solo.decide_up_to(39);
     let grant = KvOperation::Lease(LeaseOperation::Grant(LeaseId(7), Span::seconds(2)));
-    solo.decide(0, 40, &solo.batch_of(&[&solo.request(1, 1, 0, &[&grant.to_bytes()])]));
+    solo.decide_requests(40, &[&solo.request(1, 1, 0, &[&grant.to_bytes()])]);
     assert_eq!(solo.replica().state().timers_since(None).count(), 1);
     for _ in 0..10 {
-        for by in solo.others() {
-            solo.peer(by, solo.status_message());
-        }
-        let is_report = |message: &_| matches!(message, PeerMessage::TimerReport(_)).then_some(());
-        assert_eq!(solo.pass(Span::milliseconds(500)).pick(is_report), []);
+        solo.others_send_status(0, 0);
+        let is_report = |message: &_| matches!(message, PeerMessage::TimerReport(_));
+        assert_eq!(solo.pass(Span::milliseconds(500)).count(is_report), 0);
     }
 }
 
@@ -371,9 +364,7 @@ fn replica_without_disk_does_not_vote_before_its_key_is_listed() {
     assert_eq!((out.votes(), out.replies().len()), (0, 0));
     assert_eq!(solo.executed(), 39);
     let served = solo.peer(1, PeerMessage::Fetch(Fetch::Decided(Seq(33))));
-    let is_decided =
-        |message: &PeerMessage| matches!(message, PeerMessage::Decided(..)).then_some(());
-    assert_eq!(served.pick(is_decided).len(), 7);
+    assert_eq!(served.count(|message| matches!(message, PeerMessage::Decided(..))), 7);
     solo.advance_to(40);
     assert!(matches!(solo.participation(), Participation::Starting { .. }));
     let checkpoints = solo.answer_start().checkpoints();
@@ -422,8 +413,7 @@ fn replica_with_restored_disk_of_former_epoch_halts() {
     for held in [SignedVote::Checkpoint(checkpoint), SignedVote::Prepare(vote[0].clone())] {
         solo.crash();
         solo.disk = old.clone();
-        let _ = solo.start();
-        solo.answer_start();
+        solo.restart();
         assert_eq!(*solo.participation(), Participation::Voting);
         solo.peer(0, epoch_proofs(&epoch_proof));
         assert!(matches!(solo.participation(), Participation::Starting { .. }));
@@ -481,11 +471,7 @@ fn one_replica_ends_epochs_at_minimum_distance() {
 /// EP-7.
 #[test]
 fn next_epoch_begins_with_empty_log() {
-    let mut solo = Solo::new(2);
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
-    solo.advance_to(32);
-    solo.decide_up_to(40);
+    let mut solo = Solo::before_last_checkpoint(2);
     assert_eq!(solo.epoch.number(), Epoch(0), "the last checkpoint is not stable");
     let out = solo.stabilise(40);
     assert!(out.notices.contains(&Notice::BeganEpoch(Epoch(1), Seq(40))));
@@ -497,9 +483,7 @@ fn next_epoch_begins_with_empty_log() {
 /// EP-7, ST-1: effects of several inputs share one sync.
 #[test]
 fn merged_effects_keep_no_record_of_former_epoch() {
-    let mut solo = Solo::new(2);
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
+    let mut solo = Solo::before_end_of_epoch(2);
     solo.advance_to(32);
     solo.decide_up_to(39);
     let batch = solo.batch(40);
@@ -567,11 +551,7 @@ fn new_primary_proposes_request_of_former_epoch() {
 /// EP-7: the crash comes before the epoch proof is on disk, before the new log, or after it.
 #[test]
 fn crash_at_each_step_of_hand_over_is_harmless() {
-    let mut solo = Solo::new(2);
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
-    solo.advance_to(32);
-    solo.decide_up_to(40);
+    let mut solo = Solo::before_last_checkpoint(2);
     let before = solo.disk.clone();
     let (_, epoch_proof) = solo.stabilise(40).epoch_proofs.remove(0);
     let after = solo.disk.clone();
@@ -644,9 +624,7 @@ fn replica_fetches_first_state_of_epoch_after_restart() {
 #[test]
 fn replica_that_lost_its_state_does_not_vote_above_the_end_of_the_epoch() {
     let [mut solo, donor] = [1, 2].map(|id| {
-        let mut solo = Solo::new(id);
-        let next = solo.next_key(3, 1);
-        solo.order_next_key(1, &next);
+        let mut solo = Solo::before_end_of_epoch(id);
         solo.advance_to(16);
         solo
     });
@@ -711,8 +689,7 @@ fn client_gets_epoch_proofs_and_receipt_of_present_epoch() {
         Some(DropReason::NotHere)
     );
     let request = solo.request(1, 1, 0, &[&put("a", "b")]);
-    let batch = solo.batch_of(&[&request]);
-    solo.decide(0, 41, &batch);
+    solo.decide_requests(41, &[&request]);
     let out = solo.client(1, ClientMessage::Receipt(world::SESSION, RequestNumber(1)));
     let [(_, ToClient::Receipt(epoch, receipt))] = &out.to_clients()[..] else {
         panic!("no receipt")
@@ -760,9 +737,7 @@ fn primary_cannot_skip_the_wait_for_keys() {
     for (seq, batch) in (1..).zip([lost, empty]) {
         let out = solo.prepare_batch(0, seq, &batch);
         assert_eq!(out.prepares().len(), 1, "an honest backup accepts it");
-        for by in [0, 2] {
-            solo.commit_from(by, 0, seq, batch.digest());
-        }
+        solo.commits_from(&[0, 2], 0, seq, batch.digest());
         assert_eq!(solo.executed(), seq);
     }
     assert_eq!(solo.replica().agreed().next_epoch.end(), None, "no time has passed");
@@ -772,21 +747,14 @@ fn primary_cannot_skip_the_wait_for_keys() {
 /// before it has the right state.
 #[test]
 fn diverged_replica_is_still_diverged_after_restart_in_next_epoch() {
-    let mut donor = Solo::new(1);
-    let next = donor.next_key(3, 1);
-    donor.order_next_key(1, &next);
-    donor.advance_to(32);
-    donor.decide_up_to(40);
+    let mut donor = Solo::before_last_checkpoint(1);
     let (_, epoch_proof) = donor.stabilise(40).epoch_proofs.remove(0);
-    let mut solo = Solo::new(2);
-    solo.order_next_key(1, &next);
+    let mut solo = Solo::before_end_of_epoch(2);
     solo.advance_to(32);
     // A defect of this replica's memory.
     let wrong = solo.batch_of(&[&solo.write(3, 1)]);
     solo.decide(0, 33, &wrong);
     solo.decide_up_to(40);
-    let epoch_proofs =
-        |epoch_proof: &EpochProof| PeerMessage::EpochProofs(List(vec![epoch_proof.clone()]));
     solo.peer(0, epoch_proofs(&epoch_proof));
     assert!(solo.replica().is_diverged());
     solo.peer(0, epoch_proofs(&epoch_proof));
@@ -806,9 +774,7 @@ fn diverged_replica_is_still_diverged_after_restart_in_next_epoch() {
 /// epoch 0 a restart compares the state with the certificate.
 #[test]
 fn damaged_first_state_of_epoch_is_noticed_at_restart() {
-    let mut solo = Solo::new(2);
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
+    let mut solo = Solo::before_end_of_epoch(2);
     solo.advance_to(40);
     solo.crash();
     let tree = solo.disk.states.get_mut(&Seq(40)).expect("saved");
@@ -821,9 +787,7 @@ fn damaged_first_state_of_epoch_is_noticed_at_restart() {
 /// A faulty replica repeats the vote of another. The answers go to that one, and use up its budget.
 #[test]
 fn repeated_vote_of_other_replica_causes_no_answers_to_it() {
-    let mut solo = Solo::new(1);
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
+    let mut solo = Solo::before_end_of_epoch(1);
     solo.advance_to(40);
     solo.answer_start();
     let digest = solo.state_at(40).digest();
@@ -898,8 +862,7 @@ const WRONG: Option<DropReason> = Some(DropReason::WrongNextKey);
 fn end_epoch(solo: &mut Solo) -> Out {
     let epoch = solo.epoch.number();
     let at = solo.executed() + 1;
-    let next = solo.next_key(3, 1);
-    let mut out = solo.order_next_key(at, &next);
+    let mut out = solo.order_lost_disk(at);
     let end = solo.replica().agreed().next_epoch.end().expect("the epoch ends");
     out.extend(solo.advance_to(end.0));
     assert_eq!(solo.epoch.number(), epoch.next());
@@ -916,7 +879,7 @@ fn in_next_epoch(id: u16) -> Solo {
 }
 
 /// A replica that has lost its disk in epoch 0, after its start.
-fn without_disk(id: u16) -> Solo {
+pub fn without_disk(id: u16) -> Solo {
     let mut solo = Solo::before_start(4, id, parameters(), ReplicaSettings::default());
     solo.lose_disk();
     let next = solo.next_key(id, 1);
@@ -958,7 +921,7 @@ fn epochs(world: &World) -> Vec<u64> {
 }
 
 /// The effects of a message, before anything is written or sent.
-fn handle(solo: &mut Solo, message: PeerMessage) -> Effects {
+pub fn handle(solo: &mut Solo, message: PeerMessage) -> Effects {
     let message = solo.verifier.peer(message).expect("a valid message");
     let from = R0;
     let epoch = solo.epoch.number();

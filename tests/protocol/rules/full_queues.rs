@@ -12,9 +12,7 @@ const ATTACK: Span = Span::seconds(6);
 
 /// After this, the complaint of one correct backup ends the view.
 fn complain_as_replica_3(world: &mut World) {
-    for to in [R0, R1, R2] {
-        world.inject(R3, to, PeerMessage::Complaint(View(1)));
-    }
+    world.inject_each(R3, &[R0, R1, R2], &PeerMessage::Complaint(View(1)));
 }
 
 /// Just before each offer, the client fills its data lane with requests whose only open number its

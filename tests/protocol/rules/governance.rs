@@ -3,8 +3,8 @@
 mod stale;
 
 use crate::commands::{
-    self, administer, key, keys_for, name, overview, party, revoke, send, send_as, set_rights,
-    signed,
+    self, administer, key, keys_for, limit, name, overview, party, revoke, send, send_as,
+    set_rights, signed,
 };
 use quorate_core::crypto::{SecretKey, Signer};
 use quorate_core::types::{ClientId, ReplicaId, Span, Timestamp};
@@ -56,6 +56,10 @@ fn vote(solo: &mut Solo, proposal: &ChangeProposal, verdict: AdminVerdict, by: &
 
 fn approve(solo: &mut Solo, proposal: &ChangeProposal, by: &[&str]) -> Status {
     vote(solo, proposal, AdminVerdict::Approve, by)
+}
+
+fn withdraw(solo: &mut Solo, proposal: &ChangeProposal, by: &[&str]) -> Status {
+    vote(solo, proposal, AdminVerdict::Withdraw, by)
 }
 
 /// The first of these administrators proposes, and all of them approve.
@@ -149,15 +153,9 @@ fn withdrawn_expired_and_stale_proposals_are_never_executed() {
         proposal
     };
     let first = open(&mut solo);
-    assert_eq!(
-        vote(&mut solo, &first, AdminVerdict::Withdraw, &["cora"]),
-        Ok(ProposalStatus::Open)
-    );
+    assert_eq!(withdraw(&mut solo, &first, &["cora"]), Ok(ProposalStatus::Open));
     assert_eq!(approve(&mut solo, &first, &["cora", "dune"]), Ok(ProposalStatus::Open), "a replay");
-    assert_eq!(
-        vote(&mut solo, &first, AdminVerdict::Withdraw, &["bolt"]),
-        Ok(ProposalStatus::Withdrawn)
-    );
+    assert_eq!(withdraw(&mut solo, &first, &["bolt"]), Ok(ProposalStatus::Withdrawn));
     assert_eq!(approve(&mut solo, &first, &ALL), Ok(ProposalStatus::Withdrawn));
 
     let second = open(&mut solo);
@@ -196,7 +194,7 @@ fn approval_of_a_file_with_a_later_serial_number_can_be_withdrawn() {
     approve(&mut solo, &early, &["dune"]).expect("opened");
     let late = with_serial(20);
     assert_eq!(approve(&mut solo, &late, &["dune"]), Ok(ProposalStatus::Open));
-    assert_eq!(vote(&mut solo, &late, AdminVerdict::Withdraw, &["bolt"]), Ok(ProposalStatus::Open));
+    assert_eq!(withdraw(&mut solo, &late, &["bolt"]), Ok(ProposalStatus::Open));
     assert_eq!(approve(&mut solo, &late, &["dune", "bolt", "cora"]), Ok(ProposalStatus::Open));
     // No proposal stays open without being listed.
     for dead in [early.clone(), with_serial(19), with_serial(u64::MAX - 1)] {
@@ -209,8 +207,7 @@ fn approval_of_a_file_with_a_later_serial_number_can_be_withdrawn() {
 #[test]
 fn showing_a_proposal_counts_against_the_rate_but_debt_blocks_no_revocation() {
     let mut solo = Solo::new(1);
-    let change = set_rights(&solo, 3, rights("a/"));
-    administer(&mut solo, change).expect("allowed");
+    limit(&mut solo, 3, rights("a/"));
     let show = Command::Show(ProposalId { proposer: name("admin-0"), serial: 1 });
     let mut flood = (0..20).map(|_| send_as(&mut solo, 3, &client_key(3), &show));
     assert_eq!(

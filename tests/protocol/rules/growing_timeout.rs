@@ -79,14 +79,10 @@ impl Growth {
             let batch = Batch::new(Timestamp(world.now_at(R0).wall.0 + ahead), Vec::new());
             let seq = world.replica(1).executed().plus(ahead);
             let proposal = world.pre_prepare(self.view.0, seq.0, batch.digest());
-            for to in [R1, R3] {
-                world.inject(R0, to, PeerMessage::Propose(proposal.clone(), Some(batch.clone())));
-            }
+            world.inject_each(R0, &[R1, R3], &PeerMessage::Propose(proposal, Some(batch.clone())));
             self.hidden.insert(seq, (self.view, batch));
         }
-        for to in [R1, R3] {
-            world.inject(R0, to, PeerMessage::Complaint(self.view.next()));
-        }
+        world.inject_each(R0, &[R1, R3], &PeerMessage::Complaint(self.view.next()));
     }
 
     /// Step 3

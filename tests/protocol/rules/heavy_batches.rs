@@ -28,7 +28,7 @@ fn large_put(key: u64) -> Vec<u8> {
 fn backup_after(operations: &[Vec<u8>]) -> Solo {
     let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     for (seq, operation) in (1..).zip(operations) {
-        solo.decide(0, seq, &solo.batch_of(&[&solo.request(0, seq, seq - 1, &[operation])]));
+        solo.decide_requests(seq, &[&solo.request(0, seq, seq - 1, &[operation])]);
     }
     solo
 }
@@ -39,7 +39,7 @@ fn primary_may_be_silent_while_it_executes_but_not_beyond_the_deadline() {
     for (values, expected_tenths) in [(1, 26), (4, 40)] {
         let operations = (1..=values).map(large_put).chain([scans(), put("a", "1")]);
         let mut solo = backup_after(&Vec::from_iter(operations));
-        solo.submit(&solo.write(1, 1));
+        solo.submit_write(1, 1);
         let tenths = (1..200).find(|_| !solo.pass(Span::milliseconds(100)).complaints().is_empty());
         assert_eq!(tenths, Some(expected_tenths));
     }
@@ -53,12 +53,10 @@ fn leases_do_not_age_during_a_heavy_batch() {
         let mut solo =
             backup_after(&[large_put(1), large_put(2), large_put(3), grant.clone(), last]);
         solo.now = solo.now.plus(Span::milliseconds(1_500));
-        let is_report = |message: &_| matches!(message, PeerMessage::TimerReport(_)).then_some(());
+        let is_report = |message: &_| matches!(message, PeerMessage::TimerReport(_));
         let tenths = (1..200).find(|_| {
-            for by in solo.others() {
-                solo.peer(by, solo.status_message());
-            }
-            !solo.pass(Span::milliseconds(100)).pick(is_report).is_empty()
+            solo.others_send_status(0, 0);
+            solo.pass(Span::milliseconds(100)).count(is_report) > 0
         });
         assert_eq!(tenths, Some(expected_tenths));
     }

@@ -61,7 +61,7 @@ fn state_that_arrives_during_view_change_releases_the_vote() {
 /// EP-7: one message ends the epoch, and completes the quorum for this primary's new-view.
 #[test]
 fn view_change_with_the_last_checkpoint_begins_the_next_epoch() {
-    let mut solo = before_last_checkpoint(1);
+    let mut solo = Solo::before_last_checkpoint(1);
     let last = solo.certified(40, solo.state_at(40).digest());
     solo.view_change_from(2, 1);
     let view_change = solo.view_change_with(R3, 1, Some(last), Vec::new());
@@ -69,14 +69,13 @@ fn view_change_with_the_last_checkpoint_begins_the_next_epoch() {
     solo.restart();
     assert_eq!(solo.epoch.number(), Epoch(1));
     assert_eq!(solo.view(), 0);
-    let request = solo.write(1, 1);
-    assert_eq!(solo.submit(&request).proposals()[0].0, Seq(41));
+    assert_eq!(solo.submit_write(1, 1).proposals()[0].0, Seq(41));
 }
 
 /// EP-16: a restarted agreement learns the end of the epoch only when it begins to vote.
 #[test]
 fn restarted_replica_does_not_vote_above_the_end_of_the_epoch() {
-    let mut solo = before_last_checkpoint(2);
+    let mut solo = Solo::before_last_checkpoint(2);
     let batch = solo.batch(41);
     let mut out = solo.start();
     out.extend(solo.propose(0, 41, &batch));
@@ -90,7 +89,7 @@ fn start_compares_its_state_with_the_epoch_proof_in_the_cluster_file() {
     let (_, of_same_state) = in_next_epoch(1);
     let (_, of_other_state) = Solo::new(1).next_epoch(40);
     for (proof, has_diverged) in [(of_same_state, false), (of_other_state, true)] {
-        let mut solo = before_last_checkpoint(2);
+        let mut solo = Solo::before_last_checkpoint(2);
         solo.cluster = solo.cluster.with_file(vec![proof]);
         let out = solo.start();
         let reports = out.events(|notice| matches!(notice, Notice::Diverged { .. }).then_some(()));
@@ -108,8 +107,7 @@ fn replica_that_fetches_each_epoch_drops_the_states_of_older_ones() {
         let Behind { solo, donor, .. } = &mut behind;
         // A replica cannot end one epoch right after another.
         donor.now = donor.now.plus(Span::seconds(24 * 3600));
-        let next = donor.next_key(3, 1);
-        donor.order_next_key(donor.executed() + 1, &next);
+        donor.order_lost_disk(donor.executed() + 1);
         let start = donor.replica().agreed().next_epoch.end().expect("the epoch ends");
         let (_, proof) = donor.advance_to(start.0).epoch_proofs.remove(0);
         donor.answer_start();
@@ -181,18 +179,8 @@ fn interrupt_view_change(stride: usize, interrupt: impl Fn(&mut World)) {
     }
 }
 
-/// A replica that has executed 40, which is the last number of its epoch.
-fn before_last_checkpoint(id: u16) -> Solo {
-    let mut solo = Solo::new(id);
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
-    solo.advance_to(32);
-    solo.decide_up_to(40);
-    solo
-}
-
 fn in_next_epoch(id: u16) -> (Solo, EpochProof) {
-    let mut solo = before_last_checkpoint(id);
+    let mut solo = Solo::before_last_checkpoint(id);
     let (_, proof) = solo.stabilise(40).epoch_proofs.remove(0);
     (solo, EpochProof::clone(&proof))
 }

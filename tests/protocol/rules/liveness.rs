@@ -1,12 +1,13 @@
 //! Progress in spite of faults. Random faults are left to the simulator.
 
-use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Seq, Span, View};
-use quorate_core::wire::List;
+use crate::agreed_time::set_clocks;
+use quorate_core::types::{ClientId, Digest, ReplicaId, RequestNumber, Span, View};
 use quorate_message::{
     Batch, BatchItem, ClientMessage, Parameters, PeerMessage, PreparedCertificate, Request, Signed,
     StartAnswer, StatusMessage, ToClient,
 };
 use quorate_replica::{Input, Notice, ReplicaSettings};
+use world::solo::empty_start_answer;
 use world::{Flight, R0, R1, R2, R3, World, client_key, parameters, put};
 
 /// `docs/contributing/add-a-test.md` shows this test as an example.
@@ -171,13 +172,9 @@ fn slow_disk_at_end_of_epoch_causes_no_view_change() {
 #[test]
 fn agreed_time_ahead_of_all_clocks_does_not_stop_cluster() {
     let mut world = World::new(4);
-    for node in &mut world.nodes {
-        node.wall_offset = 3_600_000_000;
-    }
+    set_clocks(&mut world, [3_600_000_000; 4]);
     world.order(1..=1);
-    for node in &mut world.nodes {
-        node.wall_offset = 0;
-    }
+    set_clocks(&mut world, [0; 4]);
     world.order(2..=2);
     assert_eq!(world.executed(), [2; 4]);
 }
@@ -340,11 +337,7 @@ fn restarted_replica_does_not_wait_for_a_batch_that_a_view_left_out() {
     answer_start_query(&mut world, restarted, certificate);
     world.pass(Span::seconds(1));
     assert!(world.is_voting(R3));
-    let query = world
-        .verifier
-        .client(ClientMessage::Read(RequestNumber(1), world::get("k").into()))
-        .expect("a query");
-    world.client_input(ClientId(0), restarted, query);
+    send_read(&mut world, ClientId(0), restarted);
     let is_answered = |(from, _, message): &(ReplicaId, ClientId, ToClient)| {
         *from == restarted && matches!(message, ToClient::ReadAnswer { .. })
     };
@@ -429,24 +422,19 @@ fn query_at_restarted_replica_that_is_behind_costs_no_view() {
 
 /// The status of a replica that has executed nothing.
 fn status_at_genesis() -> PeerMessage {
-    PeerMessage::Status(StatusMessage {
-        view: View(0),
-        active: true,
-        votes: true,
-        stable: Seq(0),
-        executed: Seq(0),
-        ..StatusMessage::default()
-    })
+    PeerMessage::Status(StatusMessage { active: true, votes: true, ..StatusMessage::default() })
 }
 
 fn send_reads(world: &mut World, replicas: &[ReplicaId]) {
     for replica in replicas {
-        let query = world
-            .verifier
-            .client(ClientMessage::Read(RequestNumber(1), world::get("k").into()))
-            .expect("a query");
-        world.client_input(ClientId(1), *replica, query);
+        send_read(world, ClientId(1), *replica);
     }
+}
+
+fn send_read(world: &mut World, from: ClientId, to: ReplicaId) {
+    let read = ClientMessage::Read(RequestNumber(1), world::get("k").into());
+    let query = world.verifier.client(read).expect("a query");
+    world.client_input(from, to, query);
 }
 
 fn answered_reads(world: &World) -> usize {
@@ -461,13 +449,8 @@ fn answer_start_query(world: &mut World, restarted: ReplicaId, highest: Prepared
         PeerMessage::StartQuery(nonce) if flight.to == R0 => Some(nonce),
         _ => None,
     });
-    let answer = StartAnswer {
-        nonce: nonce.expect("the start query goes to all replicas"),
-        view: View(0),
-        highest: Some(highest),
-        stable: None,
-        held: List::default(),
-    };
+    let nonce = nonce.expect("the start query goes to all replicas");
+    let answer = StartAnswer { highest: Some(highest), ..empty_start_answer(nonce) };
     world.inject(R0, restarted, PeerMessage::StartAnswer(Box::new(answer)));
 }
 
@@ -503,9 +486,7 @@ fn pass_with_latency(world: &mut World, latency: Span) {
 fn propose(world: &mut World, seq: u64, items: Vec<BatchItem>) {
     let batch = Batch::new(world.now_at(R0).wall, items);
     let proposal = world.pre_prepare(0, seq, batch.digest());
-    for to in [R1, R2, R3] {
-        world.inject(R0, to, PeerMessage::Propose(proposal.clone(), Some(batch.clone())));
-    }
+    world.inject_each(R0, &[R1, R2, R3], &PeerMessage::Propose(proposal, Some(batch)));
 }
 
 /// How often a replica complained.

@@ -1,6 +1,7 @@
 //! Tests of changes of members, and of new members (EP-10 to EP-14).
 
 use crate::commands::{administer, approved, approved_for, overview, send};
+use crate::sessions::session_of;
 use quorate_core::crypto::Ed25519;
 use quorate_core::name::Name;
 use quorate_core::types::{
@@ -16,7 +17,7 @@ use quorate_message::{
     ReplicaRef, Reply, ReplyOutcome, ToClient,
 };
 use quorate_session as client;
-use quorate_session::{Session, Setup, TicketOutcome};
+use quorate_session::{Session, TicketOutcome};
 use quorate_state::KeyRange;
 use quorate_state::stream::{Position, Topic};
 use std::sync::Arc;
@@ -80,13 +81,14 @@ fn number_of_cancelled_admission_is_free_and_those_of_first_members_are_not() {
 const ME: ClientId = ClientId(0);
 
 fn session(cluster: &Cluster) -> Session<Ed25519> {
-    let setup = Setup {
-        client: ME,
-        signer: Box::new(client_key(0)),
-        genesis: Arc::clone(&cluster.genesis),
-        scheme: Ed25519,
-    };
-    Session::new(setup, client::ClientSettings::default(), ProcessId(7))
+    session_of(cluster, ProcessId(7))
+}
+
+/// A session that has submitted the operation `a`.
+fn session_with_request(cluster: &Cluster, now: Instant) -> Session<Ed25519> {
+    let mut session = session(cluster);
+    session.submit(now, vec![Blob::from("a")]).expect("accepted");
+    session
 }
 
 fn confirm(session: &mut Session<Ed25519>, cluster: &Cluster, now: Instant, by: &[u16]) {
@@ -133,6 +135,13 @@ fn reply(number: u64, view: u64, operation: &[u8]) -> ToClient {
     })
 }
 
+/// Each of these replicas sends the same message.
+fn deliver(session: &mut Session<Ed25519>, now: Instant, by: &[u16], message: &ToClient) {
+    for by in by {
+        let _ = session.on_message(now, ReplicaId(*by), message.clone());
+    }
+}
+
 /// The next epoch, with a change of its configuration, and the epoch proof to it.
 fn next_with(cluster: &Cluster, change: impl Fn(&mut Configuration)) -> (Cluster, EpochProof) {
     let mut configuration = cluster.configuration(40, |id| cluster.next_key(id, 0).body.key);
@@ -158,14 +167,11 @@ fn follow(session: &mut Session<Ed25519>, next: &Cluster, epoch_proof: EpochProo
 fn client_accepts_results_that_new_parameters_allow() {
     let cluster = Cluster::new(4, 4, Parameters { result_bytes: 3, ..parameters() });
     let (next, epoch_proof) = next_with(&cluster, |next| next.parameters.result_bytes = 4);
-    let mut session = session(&cluster);
     let now = Instant(1);
-    session.submit(now, vec![Blob::from("a")]).expect("accepted");
+    let mut session = session_with_request(&cluster, now);
     follow(&mut session, &next, epoch_proof, now);
     confirm(&mut session, &next, now, &[0, 1, 2]);
-    for by in [0, 1, 2] {
-        let _ = session.on_message(now, ReplicaId(by), reply(1, 1, b"a"));
-    }
+    deliver(&mut session, now, &[0, 1, 2], &reply(1, 1, b"a"));
     let outcomes = session.take_outcomes();
     assert!(matches!(outcomes[..], [(_, TicketOutcome::Done(_))]), "{outcomes:?}");
 }
@@ -174,13 +180,10 @@ fn client_accepts_results_that_new_parameters_allow() {
 fn client_forgets_views_of_the_former_epoch() {
     let cluster = Cluster::new(4, 4, parameters());
     let (next, epoch_proof) = next_with(&cluster, |_| {});
-    let mut session = session(&cluster);
     let now = Instant(1);
-    session.submit(now, vec![Blob::from("a")]).expect("accepted");
+    let mut session = session_with_request(&cluster, now);
     confirm(&mut session, &cluster, now, &[0, 1, 2]);
-    for by in 0..4 {
-        let _ = session.on_message(now, ReplicaId(by), reply(1, 11, b"a"));
-    }
+    deliver(&mut session, now, &[0, 1, 2, 3], &reply(1, 11, b"a"));
     assert_eq!(session.primary(), ReplicaId(3));
     follow(&mut session, &next, epoch_proof, now);
     assert_eq!(session.primary(), next.epoch.committee().primary(View(0)));
@@ -191,9 +194,8 @@ fn client_forgets_views_of_the_former_epoch() {
 fn replies_of_two_epochs_do_not_count_together() {
     let cluster = Cluster::new(4, 4, parameters());
     let (next, epoch_proof) = next_with(&cluster, |_| {});
-    let mut session = session(&cluster);
     let now = Instant(1);
-    session.submit(now, vec![Blob::from("a")]).expect("accepted");
+    let mut session = session_with_request(&cluster, now);
     confirm(&mut session, &cluster, now, &[0, 1, 2]);
     let _ = session.on_message(now, ReplicaId(0), reply(1, 1, b"a"));
     follow(&mut session, &next, epoch_proof, now);
@@ -208,17 +210,14 @@ fn replies_of_two_epochs_do_not_count_together() {
 #[test]
 fn client_believes_only_members_that_confirm_their_epoch() {
     let cluster = Cluster::new(4, 4, parameters());
-    let mut session = session(&cluster);
     let now = Instant(1);
-    session.submit(now, vec![Blob::from("a")]).expect("accepted");
+    let mut session = session_with_request(&cluster, now);
     confirm(&mut session, &cluster, now, &[0, 1]);
     assert_eq!(session.take_outgoing(), [], "the responses for `valid_from` do not count");
     confirm(&mut session, &cluster, now.plus(Span::seconds(1)), &[2]);
     assert!(matches!(session.take_outgoing()[..], [(_, ClientMessage::Request(_))]));
     let later = now.plus(Span::seconds(61));
-    for by in 0..4 {
-        let _ = session.on_message(later, ReplicaId(by), reply(1, 1, b"a"));
-    }
+    deliver(&mut session, later, &[0, 1, 2, 3], &reply(1, 1, b"a"));
     assert_eq!(session.take_outcomes(), [], "the confirmation has expired");
     confirm(&mut session, &cluster, later, &[0, 1, 2]);
     assert!(matches!(session.take_outcomes()[..], [.., (_, TicketOutcome::Done(_))]));
@@ -263,9 +262,7 @@ fn idle_client_drops_unrequested_replies() {
     }
     session.submit(now, vec![Blob::from("a")]).expect("accepted");
     report_born(&mut session, &cluster, now);
-    for by in [2, 3] {
-        let _ = session.on_message(now, ReplicaId(by), reply(1, 0, b"a"));
-    }
+    deliver(&mut session, now, &[2, 3], &reply(1, 0, b"a"));
     session.on_tick(now);
     let nonce = Nonce(7);
     for by in [0, 1, 2] {
@@ -281,8 +278,7 @@ fn idle_client_drops_unrequested_replies() {
 #[test]
 fn busy_client_often_asks_whether_members_changed() {
     let cluster = Cluster::new(4, 4, parameters());
-    let mut session = session(&cluster);
-    session.submit(Instant(1), vec![Blob::from("a")]).expect("accepted");
+    let mut session = session_with_request(&cluster, Instant(1));
     for seconds in [0, 5, 10] {
         confirm(&mut session, &cluster, Instant(1).plus(Span::seconds(seconds)), &[0, 1, 2]);
     }
@@ -292,19 +288,12 @@ fn busy_client_often_asks_whether_members_changed() {
 fn client_finds_primary_of_next_epoch() {
     let cluster = Cluster::new(4, 4, parameters());
     let (next, epoch_proof) = cluster.next_epoch(40);
-    let mut session = session(&cluster);
     let now = Instant(1);
-    session.submit(now, vec![Blob::from("a")]).expect("accepted");
-    let body = Confirmation { client: ME, nonce: Nonce(7), by: ReplicaId(0) };
-    let _ = session.on_message(now, ReplicaId(0), ToClient::Confirmed(Epoch(1), next.sign(body)));
-    let epoch_proofs = ToClient::EpochProofs(vec![epoch_proof].into());
-    session.take_outgoing();
-    assert_eq!(session.on_message(now, ReplicaId(0), epoch_proofs), Ok(()));
+    let mut session = session_with_request(&cluster, now);
+    follow(&mut session, &next, epoch_proof, now);
     confirm(&mut session, &next, now, &[0, 1, 2]);
-    for by in [0, 1, 2] {
-        // `view_for_clients` of view 0 in epoch 1.
-        let _ = session.on_message(now, ReplicaId(by), reply(1, 1, b"a"));
-    }
+    // `view_for_clients` of view 0 in epoch 1.
+    deliver(&mut session, now, &[0, 1, 2], &reply(1, 1, b"a"));
     assert_eq!(session.primary(), next.epoch.committee().primary(View(0)));
 }
 

@@ -39,11 +39,7 @@ fn primary_proposes_single_request_at_once() {
 fn requests_beyond_pipeline_depth_share_next_batch() {
     let mut solo = Solo::new(0);
     let depth = solo.settings.pipeline;
-    let mut out = Out::default();
-    for number in 1..=depth + 3 {
-        let request = solo.request(0, number, 0, &[&put("a", "b")]);
-        out.extend(solo.submit(&request));
-    }
+    let out = submit_many(&mut solo, depth + 3, &put("a", "b"));
     assert_eq!(out.proposals().len() as u64, depth);
     let batch = out.proposals()[0].1.clone();
     let out = solo.decide(0, 1, &batch);
@@ -57,17 +53,10 @@ fn requests_beyond_pipeline_depth_share_next_batch() {
 #[test]
 fn requests_beyond_undecided_bytes_limit_share_next_batch() {
     let parameters = Parameters { batch_bytes: 9_000, bundle_bytes: 2_000, ..parameters() };
-    let mut solo = Solo::with(
-        4,
-        0,
-        parameters,
-        ReplicaSettings { pipeline: 20, eager_batches: 20, ..ReplicaSettings::default() },
-    );
-    let mut out = Out::default();
-    for number in 1..=11 {
-        let request = solo.request(0, number, 0, &[&put("a", &"b".repeat(1_900))]);
-        out.extend(solo.submit(&request));
-    }
+    let settings =
+        ReplicaSettings { pipeline: 20, eager_batches: 20, ..ReplicaSettings::default() };
+    let mut solo = Solo::with(4, 0, parameters, settings);
+    let out = submit_many(&mut solo, 11, &put("a", &"b".repeat(1_900)));
     assert_eq!(out.proposals().len(), 9, "eight proposals were below the limit");
     let batch = out.proposals()[0].1.clone();
     let out = solo.decide(0, 1, &batch);
@@ -80,11 +69,7 @@ fn requests_beyond_undecided_bytes_limit_share_next_batch() {
 fn small_batch_waits_for_decision_of_eager_batches() {
     let settings = ReplicaSettings { pipeline: 8, eager_batches: 1, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters(), settings);
-    let mut out = Out::default();
-    for number in 1..=3 {
-        let request = solo.request(0, number, 0, &[&put("a", "b")]);
-        out.extend(solo.submit(&request));
-    }
+    let out = submit_many(&mut solo, 3, &put("a", "b"));
     assert_eq!(out.proposals().len(), 1, "only the first request is proposed at once");
     let first = out.proposals()[0].1.clone();
     let out = solo.decide(0, 1, &first);
@@ -100,11 +85,11 @@ fn distant_primary_has_more_small_batches_in_progress() {
             ReplicaSettings { pipeline: 8, eager_batches: 1, ..ReplicaSettings::default() };
         let mut solo = Solo::with(4, 0, parameters(), settings);
         for (number, duration) in (1..).zip(durations) {
-            let proposals = solo.submit(&solo.write(0, number)).proposals();
+            let proposals = solo.submit_write(0, number).proposals();
             solo.pass(Span::milliseconds(duration));
             solo.decide(0, number, &proposals[0].1);
         }
-        let proposals = (3..12).map(|number| solo.submit(&solo.write(0, number)).proposals().len());
+        let proposals = (3..12).map(|number| solo.submit_write(0, number).proposals().len());
         assert_eq!(proposals.sum::<usize>(), in_progress, "{durations:?}");
     }
 }
@@ -119,17 +104,16 @@ fn second_batch_waits_for_half_of_many_active_clients() {
     {
         let settings = ReplicaSettings { batching_delay: Span::ZERO, ..ReplicaSettings::default() };
         let mut solo = Solo::stopped(0, Cluster::new(4, clients, parameters()), settings);
-        let _ = solo.start();
-        solo.answer_start();
-        let first = solo.submit(&solo.write(0, 1)).proposals();
+        solo.restart();
+        let first = solo.submit_write(0, 1).proposals();
         solo.pass(Span::milliseconds(agreement_ms));
         solo.decide(0, 1, &first[0].1);
         let requests = Vec::from_iter((0..clients).map(|client| solo.write(client, 2)));
         for (seq, quarter) in (2..).zip(requests.chunks(requests.len() / 4)) {
-            solo.decide(0, seq, &solo.batch_of(&Vec::from_iter(quarter)));
+            solo.decide_requests(seq, &Vec::from_iter(quarter));
         }
 
-        let proposals = (0..clients).flat_map(|id| solo.submit(&solo.write(id, 3)).proposals());
+        let proposals = (0..clients).flat_map(|id| solo.submit_write(id, 3).proposals());
         let sizes = Vec::from_iter(proposals.map(|(_, batch)| batch.items().len()));
         assert_eq!(sizes, expected, "{clients} clients, {agreement_ms} ms");
     }
@@ -139,7 +123,7 @@ fn second_batch_waits_for_half_of_many_active_clients() {
 #[test]
 fn next_batch_waits_for_expected_number_of_clients() {
     let mut solo = primary_after_one_batch(Span::milliseconds(5), Span::seconds(1));
-    let proposals = solo.submit(&solo.write(0, 2)).proposals();
+    let proposals = solo.submit_write(0, 2).proposals();
     assert_eq!(proposals.len(), 1);
     assert_eq!(proposals[0].1.items().len(), 3);
 }
@@ -163,7 +147,7 @@ fn batching_delay_does_not_apply_to_single_client() {
         ReplicaSettings { batching_delay: Span::seconds(1), ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters(), settings);
     for number in 1..10 {
-        let proposals = solo.submit(&solo.write(0, number)).proposals();
+        let proposals = solo.submit_write(0, number).proposals();
         solo.pass(Span::milliseconds(5));
         solo.decide(0, number, &proposals[0].1);
     }
@@ -174,11 +158,7 @@ fn batch_keeps_limit_of_requests() {
     let parameters = Parameters { batch_items: 2, ..parameters() };
     let settings = ReplicaSettings { pipeline: 1, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters, settings);
-    let mut out = Out::default();
-    for number in 1..=6 {
-        let request = solo.request(0, number, 0, &[&put("a", "b")]);
-        out.extend(solo.submit(&request));
-    }
+    let out = submit_many(&mut solo, 6, &put("a", "b"));
     let first = out.proposals()[0].1.clone();
     let out = solo.decide(0, 1, &first);
     assert_eq!(out.proposals()[0].1.items().len(), 2);
@@ -195,11 +175,7 @@ fn batch_keeps_limit_of_bytes() {
     let settings = ReplicaSettings { pipeline: 1, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters, settings);
     let large = put("a", &"x".repeat(1_500));
-    let mut out = Out::default();
-    for number in 1..=6 {
-        let request = solo.request(0, number, 0, &[&large]);
-        out.extend(solo.submit(&request));
-    }
+    let out = submit_many(&mut solo, 6, &large);
     let first = out.proposals()[0].1.clone();
     let out = solo.decide(0, 1, &first);
     let batch = &out.proposals()[0].1;
@@ -214,11 +190,7 @@ fn primary_proposes_nothing_above_window() {
     let parameters = Parameters { checkpoint_interval: 8, window: 16, ..parameters() };
     let settings = ReplicaSettings { pipeline: 64, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters, settings);
-    let mut out = Out::default();
-    for number in 1..=20 {
-        let request = solo.request(0, number, 0, &[&put("a", "b")]);
-        out.extend(solo.submit(&request));
-    }
+    let out = submit_many(&mut solo, 20, &put("a", "b"));
     assert_eq!(out.proposals().iter().map(|proposal| proposal.0.0).max(), Some(16));
 }
 
@@ -228,15 +200,13 @@ fn primary_proposes_nothing_during_view_change() {
     solo.view_change_from(1, 1);
     solo.view_change_from(2, 1);
     assert!(!solo.replica().is_active());
-    let request = solo.write(0, 1);
-    assert!(solo.submit(&request).proposals().is_empty());
+    assert!(solo.submit_write(0, 1).proposals().is_empty());
 }
 
 #[test]
 fn backup_proposes_nothing() {
     let mut solo = Solo::new(2);
-    let request = solo.write(0, 1);
-    assert!(solo.submit(&request).proposals().is_empty());
+    assert!(solo.submit_write(0, 1).proposals().is_empty());
 }
 
 /// NC-8.
@@ -498,8 +468,7 @@ fn prepare_leaves_after_sync_of_its_record() {
 #[test]
 fn proposal_leaves_after_sync_of_its_record() {
     let mut solo = Solo::new(0);
-    let request = solo.write(0, 1);
-    let out = solo.submit(&request);
+    let out = solo.submit_write(0, 1);
     assert!(!out.sends_votes_before_sync());
     let (_, batch) = &out.proposals()[0];
     let recorded = out.records.iter().any(|record| match record {
@@ -533,8 +502,7 @@ fn commit_leaves_after_sync_of_certificate_and_batch() {
 #[test]
 fn primary_logs_each_batch_that_it_commits_to() {
     let mut solo = Solo::new(0);
-    let request = solo.write(0, 1);
-    let batch = solo.submit(&request).proposals()[0].1.clone();
+    let batch = solo.submit_write(0, 1).proposals()[0].1.clone();
     solo.prepare_from(1, 0, 1, batch.digest());
     solo.prepare_from(2, 0, 1, batch.digest());
     let holds = |record: &Record| match record {
@@ -583,8 +551,7 @@ fn conflicting_prepares_of_one_replica_are_evidence() {
 #[test]
 fn received_commit_certificate_decides_batch() {
     let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    let out = solo.decide(0, 1, &batch);
+    let out = solo.decide_write(1);
     assert_eq!((out.decided(), out.executed()), (vec![1], vec![1]));
     assert!(out.commits().is_empty());
 }
@@ -593,10 +560,7 @@ fn received_commit_certificate_decides_batch() {
 fn missing_decided_batch_is_fetched_then_executed() {
     let mut solo = Solo::new(3);
     let batch = solo.batch(1);
-    let mut out = Out::default();
-    for by in [0, 1, 2] {
-        out.extend(solo.commit_from(by, 0, 1, batch.digest()));
-    }
+    let out = solo.commits_from(&[0, 1, 2], 0, 1, batch.digest());
     assert_eq!((out.decided(), out.executed()), (vec![1], vec![]));
     assert!(!out.fetches().is_empty());
     assert_eq!(solo.peer(2, PeerMessage::Batch(batch)).executed(), [1]);
@@ -654,9 +618,7 @@ fn decided_proposal_is_fetched_only_if_it_is_small() {
     for (is_large, fetches) in [(false, 2), (true, 0)] {
         let mut solo = Solo::new(1);
         let batch = if is_large { solo.huge_batch(1) } else { solo.batch(1) };
-        for by in [0, 2, 3] {
-            solo.commit_from(by, 0, 1, batch.digest());
-        }
+        solo.commits_from(&[0, 2, 3], 0, 1, batch.digest());
         solo.peer(2, PeerMessage::Batch(batch));
         assert_eq!(solo.executed(), 1);
         assert_eq!(fetched_proposals(&mut solo, Span::seconds(60)).len(), fetches);
@@ -683,13 +645,23 @@ fn proposals_are_fetched_up_to_twice_the_pipeline_ahead() {
     }
 }
 
+/// Client 0 submits the operation under each number up to `count`, and acknowledges none.
+fn submit_many(solo: &mut Solo, count: u64, operation: &[u8]) -> Out {
+    let mut out = Out::default();
+    for number in 1..=count {
+        let request = solo.request(0, number, 0, &[operation]);
+        out.extend(solo.submit(&request));
+    }
+    out
+}
+
 /// A primary whose first batch took `duration` to be decided. Two other clients' requests wait.
 fn primary_after_one_batch(duration: Span, batching_delay: Span) -> Solo {
     let settings = ReplicaSettings { pipeline: 1, batching_delay, ..ReplicaSettings::default() };
     let mut solo = Solo::with(4, 0, parameters(), settings);
-    let (_, batch) = solo.submit(&solo.write(0, 1)).proposals()[0].clone();
+    let (_, batch) = solo.submit_write(0, 1).proposals()[0].clone();
     for other in 1..3 {
-        assert!(solo.submit(&solo.write(other, 1)).proposals().is_empty());
+        assert!(solo.submit_write(other, 1).proposals().is_empty());
     }
     solo.pass(duration);
     assert!(solo.decide(0, 1, &batch).proposals().is_empty(), "the first client may ask again");

@@ -6,9 +6,9 @@ use quorate_execution::UsesProgramsError;
 use quorate_kv::KvOperation;
 use quorate_ledger::restore::{RestoreError, Until};
 use quorate_ledger::{LedgerRecord, ReplayError};
-use quorate_message::{Batch, PeerMessage};
+use quorate_message::Batch;
 use quorate_state::data::data_key;
-use world::solo::{Solo, parts_asked};
+use world::solo::Solo;
 
 fn upload(solo: &Solo) -> Batch {
     let operation = KvOperation::Upload("module".into()).to_bytes();
@@ -48,12 +48,8 @@ fn replica_does_not_continue_from_a_fetched_state_with_a_module() {
     let mut solo = Solo::new(1);
     solo.status_from(0, 0, 8, 8);
     solo.pass(Span::seconds(2));
-    let out = solo.peer(0, PeerMessage::Stable(solo.certified(8, tree.digest())));
-    let mut asked = parts_asked(&out);
-    while let Some((from, path)) = asked.pop() {
-        let part = tree.part(&path, 256 << 10).expect("the tree has the part");
-        asked.extend(parts_asked(&solo.peer(from, PeerMessage::Part(Seq(8), path, part))));
-    }
+    let out = solo.stable_from(0, 8, tree.digest());
+    solo.serve_state(8, &tree, &out);
     assert!(solo.replica().has_fetched_programs());
     assert_eq!(solo.executed(), 0);
 }

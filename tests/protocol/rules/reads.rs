@@ -1,13 +1,14 @@
 //! Reads: the rules RD.
 
-use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, Span, View};
-use quorate_core::wire::{Blob, List};
+use crate::epochs::without_disk;
+use quorate_core::types::{ClientId, Digest, RequestNumber, Seq, Span};
+use quorate_core::wire::Blob;
 use quorate_kv::{Action, KvOperation, Range};
-use quorate_message::{ClientMessage, DropReason, PeerMessage, StartAnswer, ToClient};
-use quorate_replica::{Participation, ReplicaSettings};
+use quorate_message::{Batch, ClientMessage, DropReason, PeerMessage, StartAnswer, ToClient};
+use quorate_replica::Participation;
 use quorate_state::KeyRange;
 use world::parameters;
-use world::solo::{Behind, Out, Solo, get, put};
+use world::solo::{Behind, Out, Solo, empty_start_answer, get, put};
 
 #[test]
 fn quorum_read_sees_only_executed_batches() {
@@ -39,10 +40,7 @@ fn quorum_read_waits_for_batches_with_sent_commits() {
 /// K8, RD-3: if a read waited for later commits, too, it would wait for ever under steady load.
 #[test]
 fn quorum_read_does_not_wait_for_later_commits() {
-    let mut solo = Solo::new(1);
-    let mut last = solo.batch(1);
-    solo.propose(0, 1, &last);
-    solo.prepare_from(2, 0, 1, last.digest());
+    let (mut solo, mut last) = with_sent_commit();
     for seq in 2..20 {
         assert!(waits(&mut solo));
         let next = solo.batch(seq);
@@ -87,10 +85,7 @@ fn waiting_reads_are_answered_in_several_steps() {
 /// After 10 seconds, the client has sent its read as an ordered one (RD-2).
 #[test]
 fn reads_that_waited_too_long_are_dropped() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    solo.propose(0, 1, &batch);
-    solo.prepare_from(2, 0, 1, batch.digest());
+    let (mut solo, batch) = with_sent_commit();
     assert!(waits(&mut solo));
     solo.pass(Span::seconds(9));
     assert!(waits(&mut solo));
@@ -102,10 +97,7 @@ fn reads_that_waited_too_long_are_dropped() {
 /// K8: a batch that the new-view left out was not decided.
 #[test]
 fn read_is_answered_if_new_view_leaves_out_awaited_batch() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    solo.propose(0, 1, &batch);
-    solo.prepare_from(2, 0, 1, batch.digest());
+    let (mut solo, _) = with_sent_commit();
     assert!(waits(&mut solo));
     let out = solo.enter(2, vec![]);
     assert_eq!(answered(&out), 1);
@@ -114,10 +106,7 @@ fn read_is_answered_if_new_view_leaves_out_awaited_batch() {
 /// LI-1: the number of waiting reads and their bytes are limited for each client.
 #[test]
 fn waiting_reads_are_limited_for_each_client() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    solo.propose(0, 1, &batch);
-    solo.prepare_from(2, 0, 1, batch.digest());
+    let (mut solo, batch) = with_sent_commit();
     let max = usize::try_from(parameters().bundle_bytes).expect("small") / get("a").len();
     let kept = (0..2_000).take_while(|_| waits(&mut solo)).count();
     assert_eq!(kept, max.min(1_024));
@@ -201,12 +190,8 @@ fn restarted_replica_answers_no_reads_before_start_answers() {
 /// RD-4.
 #[test]
 fn restarted_replica_answers_no_reads_before_executing_its_log() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    solo.propose(0, 1, &batch);
-    solo.prepare_from(2, 0, 1, batch.digest());
-    solo.commit_from(2, 0, 1, batch.digest());
-    solo.commit_from(3, 0, 1, batch.digest());
+    let (mut solo, batch) = with_sent_commit();
+    solo.commits_from(&[2, 3], 0, 1, batch.digest());
     assert_eq!(solo.executed(), 1);
     solo.restart();
     assert_eq!(*solo.participation(), Participation::Voting);
@@ -219,10 +204,7 @@ fn restarted_replica_answers_no_reads_before_executing_its_log() {
 /// RD-4: in an idle cluster, nothing else would ever be executed at that number.
 #[test]
 fn read_does_not_wait_for_batch_left_out_by_new_view_after_restart() {
-    let mut solo = Solo::new(1);
-    let batch = solo.batch(1);
-    solo.propose(0, 1, &batch);
-    solo.prepare_from(2, 0, 1, batch.digest());
+    let (mut solo, _) = with_sent_commit();
     solo.restart();
     assert!(waits(&mut solo), "batch 1 is prepared");
     solo.enter(2, vec![]);
@@ -239,13 +221,7 @@ fn restarted_replica_answers_no_reads_before_executing_start_answers() {
     let _ = solo.start();
     let batches = [solo.batch(1), solo.batch(2)];
     let highest = solo.prepared(0, 2, batches[1].digest(), &[2, 3]);
-    let answer = StartAnswer {
-        nonce: solo.nonce(),
-        view: View(0),
-        highest: Some(highest),
-        stable: None,
-        held: List(Vec::new()),
-    };
+    let answer = StartAnswer { highest: Some(highest), ..empty_start_answer(solo.nonce()) };
     solo.peer(0, PeerMessage::StartAnswer(Box::new(answer)));
     solo.answer_start_from(2, Vec::new());
     assert_eq!(*solo.participation(), Participation::Voting);
@@ -259,12 +235,9 @@ fn restarted_replica_answers_no_reads_before_executing_start_answers() {
 /// RD-5.
 #[test]
 fn replica_without_disk_answers_no_reads() {
-    let mut solo = Solo::before_start(4, 3, parameters(), ReplicaSettings::default());
-    solo.lose_disk();
-    let _ = solo.start();
+    let mut solo = without_disk(3);
     assert!(is_not_ready(&mut solo));
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
+    solo.order_lost_disk(1);
     solo.advance_to(40);
     assert!(is_not_ready(&mut solo), "it waits for the start answers");
     solo.answer_start();
@@ -286,8 +259,7 @@ fn replica_answers_no_reads_during_state_transfer() {
 fn diverged_replica_answers_no_reads() {
     let mut solo = Solo::new(1);
     solo.decide_up_to(8);
-    let certificate = solo.certified(8, Digest::of(b"another state"));
-    solo.peer(2, PeerMessage::Stable(certificate));
+    solo.stable_from(2, 8, Digest::of(b"another state"));
     assert!(solo.replica().is_diverged());
     assert!(is_not_ready(&mut solo));
 }
@@ -321,6 +293,15 @@ fn read_at_a_later_revision_is_answered_when_the_store_reaches_it() {
         solo.replica().waiting_queries()
     });
     assert_eq!(waiting, [1, 0]);
+}
+
+/// A replica that has sent its commit for this batch at number 1.
+fn with_sent_commit() -> (Solo, Batch) {
+    let mut solo = Solo::new(1);
+    let batch = solo.batch(1);
+    solo.propose(0, 1, &batch);
+    solo.prepare_from(2, 0, 1, batch.digest());
+    (solo, batch)
 }
 
 /// Client 0 sends a quorum read.
@@ -361,6 +342,5 @@ fn answered(out: &Out) -> usize {
 }
 
 fn write(solo: &mut Solo, seq: u64, operation: &[u8]) {
-    let batch = solo.batch_of(&[&solo.request(1, seq, seq - 1, &[operation])]);
-    solo.decide(0, seq, &batch);
+    solo.decide_requests(seq, &[&solo.request(1, seq, seq - 1, &[operation])]);
 }

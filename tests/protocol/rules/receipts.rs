@@ -1,18 +1,16 @@
 //! Receipts: rule CL-11.
 
+use crate::epochs::without_disk;
+use crate::sessions::session_of;
 use quorate_core::crypto::Ed25519;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span};
 use quorate_core::wire::{self, Blob};
-use quorate_message::{
-    ClientMessage, DropReason, PeerMessage, ReceiptBody, ReplyOutcome, Signed, ToClient,
-};
+use quorate_message::{ClientMessage, DropReason, ReceiptBody, ReplyOutcome, Signed, ToClient};
 use quorate_replica::ReplicaSettings;
-use quorate_session as client;
-use quorate_session::{Recipient, Session, Setup, TicketOutcome};
+use quorate_session::{Recipient, Session, TicketOutcome};
 use quorate_state::SessionRefusal;
-use std::sync::Arc;
+use world::World;
 use world::solo::{Behind, Out, SESSION, Solo, put};
-use world::{World, client_key, parameters};
 
 #[test]
 fn receipt_names_operation_result_and_number() {
@@ -60,8 +58,7 @@ fn only_executed_operations_have_receipts() {
     solo.propose(0, 1, &batch);
     solo.prepare_from(2, 0, 1, batch.digest());
     assert!(is_not_ready(&mut solo, 0, 1), "it is only prepared");
-    solo.commit_from(2, 0, 1, batch.digest());
-    solo.commit_from(3, 0, 1, batch.digest());
+    solo.commits_from(&[2, 3], 0, 1, batch.digest());
     assert_eq!(receipt_of(&mut solo, 0, 1).body.seq, Seq(1));
     assert!(is_not_ready(&mut solo, 0, 2));
     assert!(is_not_ready(&mut solo, 0, 0));
@@ -73,8 +70,7 @@ fn only_executed_operations_have_receipts() {
 fn refused_operation_has_no_receipt() {
     let mut solo = Solo::with(4, 1, world::room_for_one_result(), ReplicaSettings::default());
     let request = solo.request(0, 2, 0, &[&put("a", "b")]);
-    let batch = solo.batch_of(&[&request]);
-    solo.decide(0, 1, &batch);
+    solo.decide_requests(1, &[&request]);
     assert!(is_not_ready(&mut solo, 0, 2));
 }
 
@@ -103,11 +99,9 @@ fn receipt_names_executed_operation_if_client_reuses_number() {
     let mut solo = Solo::new(1);
     let first = solo.request(0, 1, 0, &[&put("a", "one")]);
     let second = solo.request(0, 1, 0, &[&put("a", "other")]);
-    let batch = solo.batch_of(&[&first]);
-    solo.decide(0, 1, &batch);
+    solo.decide_requests(1, &[&first]);
     let receipt = receipt_of(&mut solo, 0, 1).body;
-    let batch = solo.batch_of(&[&second]);
-    solo.decide(0, 2, &batch);
+    solo.decide_requests(2, &[&second]);
     assert_eq!(receipt_of(&mut solo, 0, 1).body, receipt);
     assert_eq!(receipt.operation, first.body.digest_of(&put("a", "one")));
 }
@@ -127,11 +121,8 @@ fn starting_replica_signs_no_receipts() {
 /// EP-5.
 #[test]
 fn replica_without_disk_signs_receipts_in_next_epoch() {
-    let mut solo = Solo::before_start(4, 3, parameters(), ReplicaSettings::default());
-    solo.lose_disk();
-    let _ = solo.start();
-    let next = solo.next_key(3, 1);
-    solo.order_next_key(1, &next);
+    let mut solo = without_disk(3);
+    solo.order_lost_disk(1);
     solo.advance_to(32);
     solo.decide_up_to(40);
     assert!(is_not_ready(&mut solo, 0, 40));
@@ -147,8 +138,7 @@ fn diverged_replica_signs_no_receipts() {
     let mut solo = Solo::new(1);
     solo.decide_up_to(8);
     assert_eq!(receipt_of(&mut solo, 0, 8).body.seq, Seq(8));
-    let certificate = solo.certified(8, Digest::of(b"another state"));
-    solo.peer(2, PeerMessage::Stable(certificate));
+    solo.stable_from(2, 8, Digest::of(b"another state"));
     assert!(solo.replica().is_diverged());
     assert!(is_not_ready(&mut solo, 0, 8));
 }
@@ -169,14 +159,7 @@ fn replica_signs_receipts_after_state_transfer() {
 fn receipts_prove_execution_to_others() {
     let mut world = World::new(4);
     world.crash(ReplicaId(3));
-    let setup = Setup {
-        client: ClientId(0),
-        signer: Box::new(client_key(0)),
-        genesis: Arc::clone(&world.genesis),
-        scheme: Ed25519,
-    };
-    let settings = client::ClientSettings::default();
-    let mut session = Session::new(setup, settings, SESSION.process);
+    let mut session = session_of(&world, SESSION.process);
     let mut saved = Vec::new();
     for round in 0..40 {
         if round == 20 {

@@ -2,16 +2,17 @@
 //! it has an entry.
 
 use crate::clients::without_client_three;
+use crate::start_queries::starting;
 use quorate_core::types::{Digest, Epoch, Nonce, ReplicaId, RequestNumber, Seq, Timestamp, View};
 use quorate_core::wire::{Blob, List};
 use quorate_message::batch::NULL;
 use quorate_message::{
     Author, Batch, ClientMessage, DropReason, EpochProof, Evidence, Fetch, NextKey, Parameters,
-    PeerMessage, StartAnswer,
+    PeerMessage,
 };
 use quorate_replica::{Input, ReplicaSettings, To};
 use world::parameters;
-use world::solo::{Behind, Out, Solo, get, put};
+use world::solo::{Behind, Out, Solo, empty_start_answer, get, put};
 
 /// For each cause, a function that provokes it. The match makes the list complete.
 macro_rules! provoked {
@@ -142,12 +143,8 @@ fn checkpoint_of_no_interval() -> Option<DropReason> {
 }
 
 fn request_with_too_many_operations() -> Option<DropReason> {
-    let solo = Solo::with(
-        4,
-        1,
-        Parameters { bundle_operations: 2, ..parameters() },
-        ReplicaSettings::default(),
-    );
+    let parameters = Parameters { bundle_operations: 2, ..parameters() };
+    let solo = Solo::with(4, 1, parameters, ReplicaSettings::default());
     let operation = put("a", "b");
     let request = solo.request(0, 1, 0, &[&operation, &operation, &operation]);
     solo.verify(PeerMessage::Relay(request))
@@ -343,34 +340,25 @@ fn fetch_of_unknown_batch() -> Option<DropReason> {
 }
 
 fn read_before_start_answers() -> Option<DropReason> {
-    let mut solo = Solo::before_start(4, 3, parameters(), ReplicaSettings::default());
-    let _ = solo.start();
+    let mut solo = starting(3);
     solo.client(0, ClientMessage::Read(RequestNumber(1), Blob::from(get("a")))).reject()
 }
 
 fn request_of_an_unlisted_client() -> Option<DropReason> {
     let mut solo = without_client_three(1);
-    let request = solo.write(3, 1);
-    solo.submit(&request).reject()
+    solo.submit_write(3, 1).reject()
 }
 
 fn request_executed_before() -> Option<DropReason> {
     let mut solo = Solo::new(3);
     let request = solo.write(0, 1);
-    let batch = solo.batch_of(&[&request]);
-    solo.decide(0, 1, &batch);
+    solo.decide_requests(1, &[&request]);
     solo.submit(&request).reject()
 }
 
 fn unrequested_start_answer() -> Option<DropReason> {
     let mut solo = Solo::new(3);
-    let answer = StartAnswer {
-        nonce: Nonce(1),
-        view: View(0),
-        highest: None,
-        stable: None,
-        held: List(Vec::new()),
-    };
+    let answer = empty_start_answer(Nonce(1));
     solo.peer(2, PeerMessage::StartAnswer(Box::new(answer))).reject()
 }
 

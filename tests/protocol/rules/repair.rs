@@ -6,17 +6,7 @@ use quorate_message::{ClientMessage, DropReason, PeerMessage};
 use quorate_replica::{Input, LostProofs, Notice, Participation, RawDisk, Record};
 use quorate_state::tree::{Entry, TreeValue};
 use quorate_state::{KeyRange, Tree};
-use world::solo::{Out, Solo, parts_asked};
-
-/// Answers the fetches in `out`, and all that follow, from a state.
-fn serve(solo: &mut Solo, seq: u64, tree: &Tree, out: &Out) {
-    let mut asked = parts_asked(out);
-    assert!(!asked.is_empty(), "the replica fetches a state");
-    while let Some((from, path)) = asked.pop() {
-        let part = tree.part(&path, 256 << 10).expect("the state has it");
-        asked.extend(parts_asked(&solo.peer(from, PeerMessage::Part(Seq(seq), path, part))));
-    }
-}
+use world::solo::Solo;
 
 /// A replica that is stable at 16, has signed 24, and has lost its saved state. Also returns the
 /// stable state.
@@ -38,7 +28,7 @@ fn replica_fetches_only_its_stable_state_and_keeps_its_votes() {
     let out = solo.restart();
     assert_ne!(*solo.participation(), Participation::Voting);
 
-    serve(&mut solo, 16, &stable, &out);
+    solo.serve_state(16, &stable, &out);
     assert_eq!(*solo.participation(), Participation::Voting);
     assert_eq!(solo.executed(), 24);
     assert_eq!(solo.replica().read_barrier(), Some(Seq(25)));
@@ -62,7 +52,7 @@ fn replica_confirms_no_epoch_while_it_is_below_a_checkpoint_that_it_has_signed()
     // So it is if the replica had fetched the state at 24.
     solo.disk.log.retain(|record| !matches!(record, Record::Decided(..)));
     let out = solo.restart();
-    serve(&mut solo, 16, &stable, &out);
+    solo.serve_state(16, &stable, &out);
     assert_eq!(*solo.participation(), Participation::Voting);
     assert_eq!(
         solo.client(0, ClientMessage::Confirm(Nonce(1))).reject(),
@@ -138,7 +128,7 @@ fn replica_with_a_wrong_value_keeps_nothing_of_its_state() {
     let out = solo.input(Input::WrongValue);
     assert!(out.notices.contains(&Notice::WrongValue(Seq(8))));
     assert_eq!(solo.decide_up_to(9).executed(), [0; 0]);
-    serve(&mut solo, 8, &right, &out);
+    solo.serve_state(8, &right, &out);
     assert_eq!(solo.executed(), 9);
     assert!(solo.disk.states[&Seq(8)].matches_digests());
 }

@@ -1,10 +1,10 @@
 //! Restarts from the disk: rules ST-1 to ST-3.
 
+use crate::epochs::handle;
 use quorate_core::types::{ReplicaId, Seq, Span, View};
 use quorate_message::{DropReason, Fetch, PeerMessage};
 use quorate_replica::{
-    Durable, Effects, Input, Now, Participation, Record, StartError, VerifiedRecord,
-    ViewChangeReason,
+    Durable, Effects, Input, Participation, Record, StartError, VerifiedRecord, ViewChangeReason,
 };
 use quorate_state::Tree;
 use world::solo::{Out, Solo};
@@ -75,11 +75,9 @@ fn vote_that_was_never_on_disk_may_be_replaced() {
 #[test]
 fn restarted_primary_reuses_no_number() {
     let mut solo = Solo::new(0);
-    let request = solo.write(0, 1);
-    let first = solo.submit(&request).proposals();
+    let first = solo.submit_write(0, 1).proposals();
     solo.restart();
-    let other = solo.write(1, 1);
-    let out = solo.submit(&other);
+    let out = solo.submit_write(1, 1);
     assert!(out.proposals().iter().all(|(seq, _)| *seq > Seq(1)));
     let out = solo.repeat_votes(0);
     assert!(out.proposals().contains(&first[0]), "the first proposal is repeated with its batch");
@@ -334,18 +332,10 @@ fn votes_for_a_lost_state_do_not_count_again() {
 fn effects_of_several_messages_share_one_sync() {
     let mut solo = Solo::new(1);
     let batches = [solo.batch(1), solo.batch(2)];
-    let now = Now { instant: solo.now, wall: solo.wall() };
     let messages = [solo.proposal(0, 1, &batches[0]), solo.proposal(0, 2, &batches[1])];
     let mut merged = Effects::default();
     for message in messages {
-        let checked = solo.verifier.peer(message).expect("a good proposal");
-        let from = ReplicaId(0);
-        let epoch = solo.epoch.number();
-        let input = Input::Peer { from, epoch, message: Box::new(checked) };
-        let verifier = solo.verifier.clone();
-        merged.merge(
-            solo.replica.as_mut().expect("it runs").handle_synchronously(now, input, &verifier),
-        );
+        merged.merge(handle(&mut solo, message));
     }
     let mut parts = merged.into_parts();
     assert_eq!(parts.records.len(), 2);

@@ -1,5 +1,6 @@
 //! Restores from the disks of several replicas, and from decided batches: rules RS-1 to RS-6.
 
+use crate::agreed_time::set_clocks;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::types::{Seq, Span, Timestamp};
@@ -258,8 +259,7 @@ fn base_with_any_changed_missing_or_added_byte_is_refused() {
 /// RS-1, RS-2: one survivor has the proof of the next epoch, and the other has its first state.
 #[test]
 fn write_survives_an_epoch_change_that_neither_disk_has_completed() {
-    let mut solo = Solo::new(1);
-    solo.order_next_key(1, &solo.next_key(3, 1));
+    let mut solo = Solo::before_end_of_epoch(1);
     solo.advance_to(32);
     solo.decide_up_to(39);
     solo.decide(0, 40, &write(&solo, 1, "a"));
@@ -311,16 +311,8 @@ fn archive_without_a_state_continues_a_backup_across_an_epoch() {
     let whole = combine_in(&first_epoch, None, &[&ledger], Until::End).expect("a valid ledger");
     for deleted in [0, 3] {
         let archive = as_archive(&ledger[deleted..]);
-        let saved: Vec<_> = DiskSnapshot::new(
-            disk.log.clone(),
-            epoch_proofs(disk),
-            Default::default(),
-            Vec::new(),
-            archive,
-        )
-        .expect("an intact log")
-        .records()
-        .collect();
+        let stateless = world::Disk { states: Default::default(), archive, ..disk.clone() };
+        let saved = save(&stateless, Vec::new());
         let restored =
             combine_in(&first_epoch, None, &[&saved, &ledger[..3]], Until::Seq(whole.seq))
                 .expect("valid inputs");
@@ -356,11 +348,10 @@ fn archive_below_the_latest_state_continues_a_backup() {
     let ledger = world.ledger(world::R0);
     let disk = &world.node(world::R0).disk;
     let archive = as_archive(&ledger[3..]);
-    let saved: Vec<_> =
-        DiskSnapshot::new(disk.log.clone(), Vec::new(), disk.states.clone(), Vec::new(), archive)
-            .expect("an intact disk")
-            .records()
-            .collect();
+    let saved = save(
+        &world::Disk { archive, epoch_proofs: Default::default(), ..disk.clone() },
+        Vec::new(),
+    );
     let stop = |inputs: &[&[LedgerRecord]]| {
         combine_in(&world, None, inputs, Until::Seq(Seq(6))).expect("no gap").base.digest()
     };
@@ -387,9 +378,7 @@ fn fork_below_the_latest_state_is_found() {
 fn restore_does_not_stop_at_a_batch_with_a_wrong_time() {
     let mut world = world::World::new(4);
     for (number, offset) in [(1, 0), (2, 86_400_000_000), (3, 0)] {
-        for node in &mut world.nodes {
-            node.wall_offset = offset;
-        }
+        set_clocks(&mut world, [offset; 4]);
         world.pass(Span::seconds(5));
         world.order(number..=number);
     }

@@ -63,9 +63,7 @@ fn primary_remembers_new_view_of_past_view_after_restart() {
         }
         _ => None,
     });
-    for to in [R0, R2, R3] {
-        world.inject(R1, to, PeerMessage::Propose(last.clone(), batch.clone()));
-    }
+    world.inject_each(R1, &[R0, R2, R3], &PeerMessage::Propose(last, batch));
     while world.views() != [View(2); 4] {
         world.pass(Span::milliseconds(100));
     }

@@ -18,7 +18,7 @@ fn saved(out: &Out) -> Vec<u64> {
     out.saves.iter().map(|save| save.seq.0).collect()
 }
 
-fn signed(out: &Out) -> Vec<u64> {
+pub fn signed(out: &Out) -> Vec<u64> {
     out.checkpoints().iter().map(|checkpoint| checkpoint.seq.0).collect()
 }
 
@@ -60,8 +60,7 @@ fn restart_with_a_gap_in_the_batches_fetches_the_state() {
     let mut solo = Solo::new(1);
     solo.advance_to(24);
     solo.disk.log.retain(|record| record.seq() != Some(Seq(20)));
-    let _ = solo.start();
-    solo.answer_start();
+    solo.restart();
     assert!(solo.replica().is_in_transfer());
     assert_ne!(*solo.participation(), Participation::Voting);
 }
@@ -73,8 +72,7 @@ fn restart_that_computes_another_stable_state_saves_and_deletes_nothing() {
     solo.advance_to(24);
     let other = Record::Stable(solo.certified(24, Digest::of(b"other")));
     solo.disk.log.push(other);
-    let mut out = solo.start();
-    out.extend(solo.answer_start());
+    let mut out = solo.restart();
     out.extend(solo.input(Input::Shutdown));
     assert!(solo.replica().is_diverged());
     assert!(out.saves.is_empty() && out.compaction.is_none());
@@ -154,8 +152,7 @@ fn saved_state_without_a_certificate_replaces_nothing() {
 /// CP-6: a start executes no batches of an earlier epoch.
 #[test]
 fn last_state_of_an_epoch_is_saved_before_it_is_signed_and_stays() {
-    let mut solo = Solo::new(1);
-    solo.order_next_key(1, &solo.next_key(3, 1));
+    let mut solo = Solo::before_end_of_epoch(1);
     solo.advance_to(32);
     solo.holds_saves = true;
     let out = solo.decide_up_to(40);
@@ -169,10 +166,7 @@ fn last_state_of_an_epoch_is_saved_before_it_is_signed_and_stays() {
 /// LG-1: by the time of the read, the log may have the next epoch's certificate for that number.
 #[test]
 fn read_of_the_archive_knows_the_end_of_an_epoch_that_still_runs() {
-    let mut solo = Solo::new(1);
-    solo.order_next_key(1, &solo.next_key(3, 1));
-    solo.advance_to(32);
-    solo.decide_up_to(40);
+    let mut solo = Solo::before_last_checkpoint(1);
     let query = LedgerQuery::Batches { epoch: Epoch::FIRST, after: Seq(0), certified: Seq(0) };
     let out = solo.client(0, ClientMessage::Ledger(Nonce(0), query));
     assert_eq!(out.archive_reads[0].epoch_end, Some(Seq(40)));

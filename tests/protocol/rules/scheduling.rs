@@ -1,6 +1,6 @@
 //! Whose requests a correct primary proposes, and what its backups accept as a reason to wait.
 
-use crate::commands::{administer, approved, name, order, set_rights};
+use crate::commands::{approved, limit, name, order};
 use quorate_core::name::Name;
 use quorate_core::types::{ClientId, ProcessId, Seq, SessionId, Span};
 use quorate_kv::{Action, Delete, KvOperation, KvResult, LeaseId, LeaseOperation};
@@ -45,8 +45,7 @@ fn among_parties(id: u16) -> Solo {
     };
     let parameters = Parameters { checkpoint_interval: 256, window: 512, ..Parameters::default() };
     let mut solo = Solo::stopped(id, Cluster::with_party(PARTY_SIZE, 2, parameters), settings);
-    let _ = solo.start();
-    solo.answer_start();
+    solo.restart();
     solo
 }
 
@@ -303,8 +302,7 @@ fn replays_do_not_excuse_a_primary() {
 #[test]
 fn deadline_begins_when_a_hold_for_debt_ends() {
     let mut backup = among_parties(1);
-    let change = set_rights(&backup, 11, Rights { max_rate: Some(1), ..Rights::default() });
-    administer(&mut backup, change).expect("allowed");
+    limit(&mut backup, 11, Rights { max_rate: Some(1), ..Rights::default() });
     let eight_seconds_of_debt = puts(&backup, (11, 0), 1, 1, 600_000);
     order(&mut backup, &eight_seconds_of_debt);
     let waiting = puts(&backup, (11, 0), 2, 1, 1);
@@ -396,10 +394,8 @@ fn silent_primary_is_replaced_although_the_only_client_is_held_back() {
 #[test]
 fn replays_do_not_excuse_a_primary_that_ignores_a_limited_client() {
     let mut solo = Solo::new(1);
-    let change = set_rights(&solo, GUEST, Rights { max_rate: Some(1), ..Rights::default() });
-    administer(&mut solo, change).expect("allowed");
-    let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(LeaseId(7))).to_bytes();
-    let [old, next] = [1, 2].map(|number| solo.request(GUEST, number, 0, &[&renewal]));
+    limit(&mut solo, GUEST, Rights { max_rate: Some(1), ..Rights::default() });
+    let [old, next] = [1, 2].map(|number| renewal(&solo, GUEST, number));
     order(&mut solo, &old);
     solo.submit(&next);
     let complaints = (0..10).flat_map(|_| {
@@ -461,8 +457,7 @@ fn renewals_do_not_starve_a_large_request_of_a_limited_client() {
 #[test]
 fn faulty_primary_cannot_raise_a_debt_by_ordering_an_open_request_again_and_again() {
     let mut solo = Solo::new(1);
-    let change = set_rights(&solo, GUEST, Rights { max_rate: Some(1), ..Rights::default() });
-    administer(&mut solo, change).expect("allowed");
+    limit(&mut solo, GUEST, Rights { max_rate: Some(1), ..Rights::default() });
     let mut body = puts(&solo, (GUEST, 0), 1, 1, 128 << 10).body;
     body.session.valid_from = Seq(u64::MAX);
     let request = solo.sign(body);
@@ -480,8 +475,7 @@ fn faulty_primary_cannot_raise_a_debt_by_ordering_an_open_request_again_and_agai
 fn operations_are_not_refused_for_a_debt_that_their_request_pays_anyway() {
     let executed_of = |count: usize, bytes: usize| {
         let mut solo = Solo::new(1);
-        let change = set_rights(&solo, GUEST, Rights { max_rate: Some(10), ..Rights::default() });
-        administer(&mut solo, change).expect("allowed");
+        limit(&mut solo, GUEST, Rights { max_rate: Some(10), ..Rights::default() });
         let request = puts(&solo, (GUEST, 0), 1, count, bytes);
         let is_done = |reply: &Reply| match &reply.outcome {
             ReplyOutcome::Executed(result) => {

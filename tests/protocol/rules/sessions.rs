@@ -90,15 +90,24 @@ fn expired_and_future_requests_leave_the_pool() {
 fn eviction_removes_waiting_requests_of_other_sessions_immediately() {
     let parameters = Parameters { client_sessions: 1, ..parameters() };
     let mut solo = Solo::with(4, 1, parameters, ReplicaSettings::default());
-    let evicted = solo.batch_of(&[&request(&solo, 1, 1)]);
-    solo.decide(0, 1, &evicted);
+    solo.decide_requests(1, &[&request(&solo, 1, 1)]);
     let waiting = request(&solo, 2, 1);
     solo.submit(&waiting);
     assert_ne!(solo.replica().memory_usage().waiting, 0);
 
-    let evicting = solo.batch_of(&[&request(&solo, 3, 2)]);
-    solo.decide(0, 2, &evicting);
+    solo.decide_requests(2, &[&request(&solo, 3, 2)]);
     assert_eq!(solo.replica().memory_usage().waiting, 0);
+}
+
+/// The session of a process of client 0.
+pub fn session_of(cluster: &Cluster, process: ProcessId) -> Session<Ed25519> {
+    let setup = Setup {
+        client: ClientId(0),
+        signer: Box::new(client_key(0)),
+        genesis: Arc::clone(&cluster.genesis),
+        scheme: Ed25519,
+    };
+    Session::new(setup, client::ClientSettings::default(), process)
 }
 
 /// A process of client 0. It also receives the messages for its siblings.
@@ -108,15 +117,7 @@ struct Caller {
 
 impl Caller {
     fn new(world: &World, process: u128) -> Caller {
-        let setup = Setup {
-            client: ClientId(0),
-            signer: Box::new(client_key(0)),
-            genesis: Arc::clone(&world.genesis),
-            scheme: Ed25519,
-        };
-        let settings = client::ClientSettings::default();
-        let session = Session::new(setup, settings, ProcessId(process));
-        Caller { session }
+        Caller { session: session_of(world, ProcessId(process)) }
     }
 
     fn send(&self, world: &mut World, messages: Vec<(Recipient, ClientMessage)>) {

@@ -137,9 +137,7 @@ fn decided_batch_executes_unchecked() {
     let mut solo = solo(4, 1);
     let batch = solo.batch(1);
     solo.propose(0, 1, &batch);
-    for by in [0, 2, 3] {
-        solo.commit_from(by, 0, 1, batch.digest());
-    }
+    solo.commits_from(&[0, 2, 3], 0, 1, batch.digest());
     assert_eq!(solo.executed(), 1);
 }
 

@@ -245,8 +245,7 @@ fn waits_for_early_voters(size: u16, faulty: &[u16]) -> usize {
         };
         assert!(is_asked_after_vote(early));
         let is_helped = is_asked_after_vote(helper);
-        let proposal = solo.pre_prepare(0, seq, batch.digest());
-        let answer = PeerMessage::Propose(proposal, Some(batch.clone()));
+        let answer = solo.proposal(0, seq, &batch);
         if is_helped {
             solo.peer(helper, answer.clone());
         } else {
@@ -274,8 +273,7 @@ fn fetches_from_mute_voters(size: u16, faulty: &[u16]) -> usize {
             fetches += 1;
         }
         solo.pass(CORRECT_ANSWER);
-        let proposal = solo.pre_prepare(0, seq, batch.digest());
-        solo.peer(helper, PeerMessage::Propose(proposal, Some(batch.clone())));
+        solo.peer(helper, solo.proposal(0, seq, &batch));
         solo.decide(0, seq, &batch);
     }
     fetches

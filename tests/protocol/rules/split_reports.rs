@@ -39,8 +39,7 @@ fn report_ends_with_a_later_certificate() {
     let mut solo = Solo::new(0);
     sign(&mut solo, 8, "a b c");
     assert_eq!(solo.replica().split().map(|split| split.seq), Some(Seq(8)));
-    let certificate = solo.certified(16, Digest::of(b"a"));
-    solo.peer(1, PeerMessage::Stable(certificate));
+    solo.stable_from(1, 16, Digest::of(b"a"));
     assert_eq!(solo.replica().split(), None);
 }
 

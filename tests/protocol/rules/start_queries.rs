@@ -1,10 +1,9 @@
 //! Queries of a starting replica: rules ST-4 and ST-5.
 
-use quorate_core::types::{Digest, Nonce, Seq, Span, View};
-use quorate_core::wire::List;
+use quorate_core::types::{Digest, Nonce, Seq, Span};
 use quorate_message::{DropReason, PeerMessage, SignedVote, StartAnswer};
 use quorate_replica::{Notice, Participation, ReplicaSettings};
-use world::solo::Solo;
+use world::solo::{Solo, empty_start_answer};
 use world::{Disk, parameters};
 
 /// ST-4: the query is repeated.
@@ -45,8 +44,7 @@ fn starting_replica_votes_only_after_quorum_of_answers() {
 fn starting_replica_sends_no_proposal_or_view_change() {
     for id in [0, 1] {
         let mut solo = starting(id);
-        let request = solo.write(0, 1);
-        let mut out = solo.submit(&request);
+        let mut out = solo.submit_write(0, 1);
         out.extend(solo.pass(Span::seconds(10)));
         assert_eq!(out.votes(), 0);
     }
@@ -56,13 +54,7 @@ fn starting_replica_sends_no_proposal_or_view_change() {
 fn start_answer_with_wrong_nonce_does_not_count() {
     let mut solo = starting(1);
     for from in [0, 2, 3] {
-        let answer = StartAnswer {
-            nonce: Nonce(1),
-            view: View(0),
-            highest: None,
-            stable: None,
-            held: List(Vec::new()),
-        };
+        let answer = empty_start_answer(Nonce(1));
         let out = solo.peer(from, PeerMessage::StartAnswer(Box::new(answer)));
         assert_eq!(out.reject(), Some(DropReason::WrongNonce));
     }
@@ -184,13 +176,8 @@ fn replica_halts_if_certificate_holds_own_lost_signature() {
     let certificate = solo.replica().stable_certificate().expect("8 is stable").clone();
     solo.disk = Disk::default();
     let _ = solo.start();
-    let answer = StartAnswer {
-        nonce: solo.nonce(),
-        view: View(0),
-        highest: None,
-        stable: Some(certificate.into_inner()),
-        held: List(Vec::new()),
-    };
+    let stable = Some(certificate.into_inner());
+    let answer = StartAnswer { stable, ..empty_start_answer(solo.nonce()) };
     solo.peer(2, PeerMessage::StartAnswer(Box::new(answer)));
     assert_eq!(*solo.participation(), Participation::Halted);
 }
@@ -230,7 +217,7 @@ fn restart_during_view_change_starts_no_timer_before_answers() {
 }
 
 /// A replica that has just started, before any answer.
-fn starting(id: u16) -> Solo {
+pub fn starting(id: u16) -> Solo {
     let mut solo = Solo::before_start(4, id, parameters(), ReplicaSettings::default());
     let _ = solo.start();
     solo

@@ -1,8 +1,10 @@
 //! Synchronisation of replicas that are behind: rules SY-1 to SY-4.
 
-use quorate_core::types::{Digest, ReplicaId, Seq, Span};
-use quorate_message::{Batch, DropReason, Fetch, PeerMessage};
-use quorate_replica::{Input, Notice, To};
+use quorate_core::types::{Digest, Nonce, ReplicaId, Seq, Span};
+use quorate_message::{
+    Batch, ClientMessage, DropReason, Fetch, LedgerQuery, LedgerResponse, PeerMessage, ToClient,
+};
+use quorate_replica::{Input, Notice, Outgoing, To};
 use quorate_state::tree::Path;
 use world::solo::{Behind, Out, Solo, parts_asked};
 
@@ -27,18 +29,12 @@ fn serves_checkpoint_and_state_if_batches_were_deleted() {
     let mut solo = Solo::new(1);
     solo.advance_to(8);
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Decided(Seq(3))));
-    assert_eq!(
-        out.pick(|message| matches!(message, PeerMessage::Stable(_)).then_some(())).len(),
-        1
-    );
+    assert_eq!(out.count(|message| matches!(message, PeerMessage::Stable(_))), 1);
     let path = Path::root();
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Part(Seq(8), path.clone(), None, 1 << 18)));
-    assert_eq!(out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).len(), 1);
+    assert_eq!(out.count(|message| matches!(message, PeerMessage::Part(..))), 1);
     let out = solo.peer(2, PeerMessage::Fetch(Fetch::Part(Seq(16), path, None, 1 << 18)));
-    assert_eq!(
-        out.pick(|message| matches!(message, PeerMessage::NoState(_)).then_some(())).len(),
-        1
-    );
+    assert_eq!(out.count(|message| matches!(message, PeerMessage::NoState(_))), 1);
 }
 
 /// SY-1.
@@ -68,8 +64,7 @@ fn fetched_state_replaces_own_state() {
     let out = behind.finish();
     assert!(out.notices.contains(&Notice::TransferDone(Seq(40))));
     assert_eq!((behind.solo.executed(), behind.solo.stable()), (40, 40));
-    let batch = behind.solo.batch(41);
-    assert_eq!(behind.solo.decide(0, 41, &batch).executed(), [41]);
+    assert_eq!(behind.solo.decide_write(41).executed(), [41]);
 }
 
 /// Replica 1 lacks two batches, and replica 0 claims that they are deleted.
@@ -85,8 +80,7 @@ fn pushed_into_a_transfer() -> (Solo, Solo, Vec<Batch>) {
     }
     solo.status_from(0, 0, 8, 9);
     solo.pass(Span::seconds(1));
-    let certificate = solo.certified(8, donor.state_at(8).digest());
-    let out = solo.peer(0, PeerMessage::Stable(certificate));
+    let out = solo.stable_from(0, 8, donor.state_at(8).digest());
     assert_eq!(parts_asked(&out), [(0, Path::root())]);
     (solo, donor, batches)
 }
@@ -124,7 +118,7 @@ fn state_is_fetched_once_correct_peers_have_deleted_the_next_batch() {
     let mut solo = Solo::new(1);
     let decision = solo.committed(0, 1, solo.large_batch(1).digest(), &[0, 2, 3]);
     solo.peer(0, PeerMessage::Decided(decision, None));
-    solo.peer(2, PeerMessage::Stable(solo.certified(8, Digest::of(b"state"))));
+    solo.stable_from(2, 8, Digest::of(b"state"));
     for (peer, is_enough) in [(2, false), (3, true)] {
         solo.peer(peer, PeerMessage::Status(solo.status(0, 8, 8)));
         solo.pass(Span::milliseconds(200));
@@ -168,9 +162,8 @@ fn request_in_skipped_batch_is_forwarded_again() {
 #[test]
 fn fetched_state_becomes_stable_despite_later_certificate() {
     let mut behind = Behind::new(1);
-    let later = behind.solo.certified(80, Digest::of(b"later"));
     let from = behind.solo.others()[0];
-    behind.solo.peer(from, PeerMessage::Stable(later));
+    behind.solo.stable_from(from, 80, Digest::of(b"later"));
     let mut out = Out::default();
     while !out.notices.contains(&Notice::TransferDone(Seq(40))) {
         let (from, path) = behind.asked.pop().expect("it still fetches parts");
@@ -193,8 +186,7 @@ fn state_that_others_deleted_is_given_up_for_a_later_one() {
     for other in behind.solo.others().into_iter().filter(|other| *other != source) {
         behind.solo.peer(other, PeerMessage::NoState(Seq(40)));
     }
-    let later = behind.solo.certified(80, Digest::of(b"later"));
-    behind.solo.peer(source, PeerMessage::Stable(later));
+    behind.solo.stable_from(source, 80, Digest::of(b"later"));
     let part = behind.part(&path);
     let out = behind.solo.peer(source, part);
     assert!(out.notices.contains(&Notice::TransferBegan(Seq(80))), "{:?}", out.notices);
@@ -239,7 +231,7 @@ fn state_is_kept_for_the_peer_that_fetches_it() {
     let asks = |solo: &mut Solo, peer: u16| {
         let fetch = Fetch::Part(Seq(8), Path::root(), None, 1 << 18);
         let out = solo.peer(peer, PeerMessage::Fetch(fetch));
-        !out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).is_empty()
+        out.count(|message| matches!(message, PeerMessage::Part(..))) > 0
     };
     assert!(asks(&mut solo, 2) && asks(&mut solo, 3));
     for seq in 2..=40 {
@@ -254,11 +246,10 @@ fn state_is_kept_for_the_peer_that_fetches_it() {
 /// LG-3: a script saves one snapshot after another.
 #[test]
 fn finished_downloads_of_a_client_make_room_for_its_next_one() {
-    use quorate_message::{ClientMessage, LedgerQuery, LedgerResponse, ToClient};
     let mut solo = Solo::new(1);
     let gets_part = |solo: &mut Solo, seq| {
         let query = LedgerQuery::Part(Seq(seq), Path::root());
-        let out = solo.client(0, ClientMessage::Ledger(quorate_core::types::Nonce(0), query));
+        let out = solo.client(0, ClientMessage::Ledger(Nonce(0), query));
         matches!(out.to_clients()[..], [(_, ToClient::Ledger(_, LedgerResponse::Records(_)))])
     };
     for seq in [8, 40, 72] {
@@ -286,11 +277,7 @@ fn state_is_given_up_when_it_holds_too_much_memory() {
             number += 1;
             let operation = world::solo::put(&format!("{key}"), &format!("{number:08000}"));
             let request = solo.request(0, number, number - 1, &[&operation]);
-            let batch = quorate_message::Batch::new(
-                solo.wall(),
-                vec![quorate_message::BatchItem::Request(request)],
-            );
-            solo.decide(0, number, &batch);
+            solo.decide_requests(number, &[&request]);
             if number % 8 == 0 {
                 solo.stabilise(number);
             }
@@ -300,24 +287,11 @@ fn state_is_given_up_when_it_holds_too_much_memory() {
         solo.pass(Span::seconds(6));
         let root = Path::root;
         let out = solo.peer(2, PeerMessage::Fetch(Fetch::Part(Seq(VALUES), root(), None, 1)));
-        let has_peer_got =
-            out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(())).len() == 1;
-        let query = quorate_message::LedgerQuery::Part(Seq(VALUES), root());
-        let out = solo.client(
-            0,
-            quorate_message::ClientMessage::Ledger(quorate_core::types::Nonce(0), query),
-        );
+        let has_peer_got = out.count(|message| matches!(message, PeerMessage::Part(..))) == 1;
+        let query = LedgerQuery::Part(Seq(VALUES), root());
+        let out = solo.client(0, ClientMessage::Ledger(Nonce(0), query));
         let has_client_got = out.after_sync.iter().any(|sent| {
-            matches!(
-                sent,
-                quorate_replica::Outgoing::Client(
-                    _,
-                    quorate_message::ToClient::Ledger(
-                        _,
-                        quorate_message::LedgerResponse::Records(_)
-                    )
-                )
-            )
+            matches!(sent, Outgoing::Client(_, ToClient::Ledger(_, LedgerResponse::Records(_))))
         });
         [has_peer_got, has_client_got]
     };
@@ -346,8 +320,7 @@ fn state_part_is_fetched_elsewhere_after_timeout() {
 fn certificate_of_older_checkpoint_starts_no_state_transfer() {
     let mut solo = Solo::new(1);
     solo.advance_to(16);
-    let old = solo.certified(8, Digest::of(b"old"));
-    let out = solo.peer(2, PeerMessage::Stable(old));
+    let out = solo.stable_from(2, 8, Digest::of(b"old"));
     assert_eq!(out.reject(), Some(DropReason::OldCertificate));
     assert!(!solo.replica().is_in_transfer());
     assert_eq!(solo.executed(), 16);
@@ -380,20 +353,25 @@ fn others_advance(behind: &mut Behind, seq: u64) -> bool {
     behind.donor.advance_to(seq);
     behind.target = seq;
     let digest = behind.donor.state_at(seq).digest();
-    let certificate = behind.solo.certified(seq, digest);
     let from = behind.solo.others()[0];
     behind.solo.status_from(from, 0, seq, seq);
     behind.solo.pass(Span::seconds(2));
-    behind.asked = parts_asked(&behind.solo.peer(from, PeerMessage::Stable(certificate)));
+    behind.asked = parts_asked(&behind.solo.stable_from(from, seq, digest));
     behind.solo.replica().is_in_transfer()
+}
+
+/// A replica that has fetched a state, which its disk has not saved yet.
+fn with_unsaved_fetched_state() -> Behind {
+    let mut behind = Behind::new(1);
+    behind.solo.holds_saves = true;
+    behind.finish();
+    behind
 }
 
 /// SY-4, S7: each fetched state would stay in memory.
 #[test]
 fn no_state_is_fetched_until_the_previous_one_is_saved() {
-    let mut behind = Behind::new(1);
-    behind.solo.holds_saves = true;
-    behind.finish();
+    let mut behind = with_unsaved_fetched_state();
     assert!(!others_advance(&mut behind, 80));
     assert!(!others_advance(&mut behind, 120));
 
@@ -407,9 +385,7 @@ fn no_state_is_fetched_until_the_previous_one_is_saved() {
 /// SY-4: the data may have shrunk since.
 #[test]
 fn each_state_that_does_not_fit_allows_one_further_fetch() {
-    let mut behind = Behind::new(1);
-    behind.solo.holds_saves = true;
-    behind.finish();
+    let mut behind = with_unsaved_fetched_state();
     behind.solo.input(Input::NoRoom);
     assert!(others_advance(&mut behind, 80));
     let save = behind.finish().saves.remove(0);
@@ -422,9 +398,7 @@ fn each_state_that_does_not_fit_allows_one_further_fetch() {
 /// SY-4, S7: on a full disk, no checkpoint becomes stable, and so none drops the earlier ones.
 #[test]
 fn transfers_to_a_full_disk_leave_nothing_behind() {
-    let mut behind = Behind::new(1);
-    behind.solo.holds_saves = true;
-    behind.finish();
+    let mut behind = with_unsaved_fetched_state();
     let held = behind.solo.replica().memory_usage().checkpoints;
 
     for seq in [80, 120, 160] {
@@ -461,11 +435,8 @@ fn own_certified_state_replaces_a_fetched_one_that_does_not_fit() {
 /// SY-4, CP-2: otherwise, a replica whose disk is slower than its peers would never delete a state.
 #[test]
 fn fetched_state_becomes_stable_although_a_later_one_is_certified_while_it_is_saved() {
-    let mut behind = Behind::new(1);
-    behind.solo.holds_saves = true;
-    behind.finish();
-    let later = behind.solo.certified(80, Digest::of(b"later"));
-    behind.solo.peer(2, PeerMessage::Stable(later));
+    let mut behind = with_unsaved_fetched_state();
+    behind.solo.stable_from(2, 80, Digest::of(b"later"));
 
     behind.solo.write_states();
     assert_eq!(behind.solo.stable(), 40);
@@ -496,8 +467,8 @@ fn fetched_state_replaces_only_unsaved_states() {
     assert_eq!(out.checkpoints(), [], "no vote for a state that it has dropped");
     let fetch = Fetch::Part(Seq(48), Path::root(), None, 1 << 18);
     let out = behind.solo.peer(2, PeerMessage::Fetch(fetch));
-    let parts = out.pick(|message| matches!(message, PeerMessage::Part(..)).then_some(()));
-    assert_eq!(parts.len(), 1, "it still serves its stable state");
+    let parts = out.count(|message| matches!(message, PeerMessage::Part(..)));
+    assert_eq!(parts, 1, "it still serves its stable state");
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn each_replica_is_primary_in_turn() {
 #[test]
 fn term_matches_the_shortened_ones_and_includes_the_wait_for_the_new_view() {
     let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
-    solo.submit(&solo.write(1, 1));
+    solo.submit_write(1, 1);
     for (view, next) in [(0, 2), (2, 3), (3, 4)] {
         if view > 0 {
             solo.enter(view, Vec::new());
@@ -46,9 +46,7 @@ fn tenths_until_complaint(solo: &mut Solo, view: u64) -> (u64, ViewChangeReason)
     let complaint = (1..1_000).find_map(|tenths| {
         let seq = solo.executed() + 1;
         solo.decide(view, seq, &solo.batch(seq));
-        for by in solo.others() {
-            solo.peer(by, PeerMessage::Status(solo.status(view, 0, seq)));
-        }
+        solo.others_send_status(view, seq);
         let mut out = solo.pass(Span::milliseconds(100));
         out.extend(solo.tick());
         out.complaints().first().map(|(_, why)| (tenths, *why))
@@ -84,12 +82,10 @@ fn void_items_do_not_raise_the_timeout() {
 #[test]
 fn doubled_timeout_begins_with_the_next_view() {
     let mut solo = Solo::new(3);
-    solo.submit(&solo.write(0, 1));
+    solo.submit_write(0, 1);
     for (view, expected_tenths) in [(0, 40), (1, 40), (2, 80)] {
         let tenths = (1..200).find(|_| {
-            for by in solo.others() {
-                solo.peer(by, solo.status_message());
-            }
+            solo.others_send_status(0, 0);
             !solo.pass(Span::milliseconds(100)).complaints().is_empty()
         });
         assert_eq!(tenths, Some(expected_tenths));
@@ -120,10 +116,8 @@ fn lag_postpones_the_deadline_but_does_not_lift_it() {
         // The others execute number 49 just in time, and this backup a second later.
         solo.submit(&solo.write(is_censored.into(), if is_censored { 1 } else { 49 }));
         let tenths = (1..100).find(|seq| {
-            solo.decide(0, *seq, &solo.batch(*seq));
-            for by in solo.others() {
-                solo.peer(by, PeerMessage::Status(solo.status(0, 0, seq + 10)));
-            }
+            solo.decide_write(*seq);
+            solo.others_send_status(0, seq + 10);
             !solo.pass(Span::milliseconds(100)).complaints().is_empty()
         });
         assert_eq!(tenths.map(|tenths| (50..=62).contains(&tenths)), is_censored.then_some(true));
@@ -134,9 +128,9 @@ fn lag_postpones_the_deadline_but_does_not_lift_it() {
 #[test]
 fn lagging_backup_repeats_a_lost_offer_before_the_deadline() {
     let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
-    let mut out = solo.submit(&solo.write(1, 1));
+    let mut out = solo.submit_write(1, 1);
     for seq in 1..40 {
-        out.extend(solo.decide(0, seq, &solo.batch(seq)));
+        out.extend(solo.decide_write(seq));
         let markers = out.pick(|message| match message {
             PeerMessage::Marker(marker) => Some((R1, marker.sent)),
             _ => None,
@@ -148,8 +142,8 @@ fn lagging_backup_repeats_a_lost_offer_before_the_deadline() {
         }
         out.extend(solo.pass(Span::milliseconds(100)));
     }
-    let offers = out.pick(|message| matches!(message, PeerMessage::Offer(_)).then_some(()));
-    assert!(offers.len() > 1, "only {} offers", offers.len());
+    let offers = out.count(|message| matches!(message, PeerMessage::Offer(_)));
+    assert!(offers > 1, "only {offers} offers");
 }
 
 /// VC-10, SY-2: a faulty primary has hidden many batches from its successor. The others have deleted
@@ -158,9 +152,7 @@ fn lagging_backup_repeats_a_lost_offer_before_the_deadline() {
 fn successor_fetches_no_batch_that_its_fetched_state_has_passed() {
     let mut behind = Behind::new(1);
     for seq in 1..=30 {
-        for by in [0, 2, 3] {
-            behind.solo.commit_from(by, 0, seq, behind.donor.large_batch(seq).digest());
-        }
+        behind.solo.commits_from(&[0, 2, 3], 0, seq, behind.donor.large_batch(seq).digest());
     }
     behind.solo.others_complain(1);
     let mut out = behind.finish();
@@ -175,7 +167,7 @@ fn backup_votes_only_one_pipeline_ahead_unless_a_correct_replica_has() {
     let prepared = |out: Out| Vec::from_iter(out.prepares().iter().map(|vote| vote.seq.0));
     let at_once = (1..=12).flat_map(|seq| prepared(solo.propose(0, seq, &solo.batch(seq))));
     assert!(at_once.eq(1..=ReplicaSettings::default().pipeline));
-    assert_eq!(prepared(solo.decide(0, 1, &solo.batch(1))), [9]);
+    assert_eq!(prepared(solo.decide_write(1)), [9]);
     assert_eq!(prepared(solo.prepare_from(2, 0, 12, solo.batch(12).digest())), [12]);
 }
 
@@ -241,8 +233,7 @@ fn term_of_a_slow_primary_ends() {
     let mut solo = Solo::with(4, 1, parameters(), settings());
     for seq in 1..=4 {
         assert!(solo.pass(Span::milliseconds(900)).complaints().is_empty());
-        let batch = solo.batch(seq);
-        solo.decide(0, seq, &batch);
+        solo.decide_write(seq);
     }
     assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::EndOfTerm)]);
 }
@@ -254,8 +245,7 @@ fn time_before_the_backups_hear_of_a_request_counts() {
     let mut solo = Solo::with(4, 1, parameters(), settings());
     for seq in 1..=2 {
         solo.pass(Span::milliseconds(2_900));
-        let batch = solo.batch(seq);
-        solo.decide(0, seq, &batch);
+        solo.decide_write(seq);
     }
     assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::EndOfTerm)]);
 }
@@ -330,9 +320,7 @@ fn successor_fetches_few_of_the_batches_that_were_hidden_from_it() {
         for seq in numbers {
             propose_large_batch(&mut world, seq, &[R2, R3]);
         }
-        for to in [R1, R2, R3] {
-            world.inject(R0, to, PeerMessage::Complaint(View(1)));
-        }
+        world.inject_each(R0, &[R1, R2, R3], &PeerMessage::Complaint(View(1)));
         world.pass(Span::milliseconds(500));
         assert_eq!(entered(&world, R3), [1]);
         let fetched = world
@@ -416,9 +404,7 @@ fn propose_large_batch(world: &mut World, seq: u64, to: &[ReplicaId]) {
     let request = world.request(0, seq, seq - 1, &[&put("large", &"x".repeat(40_000))]);
     let batch = Batch::new(world.now_at(R1).wall, vec![BatchItem::Request(request)]);
     let message = PeerMessage::Propose(world.pre_prepare(0, seq, batch.digest()), Some(batch));
-    for to in to {
-        world.inject(R0, *to, message.clone());
-    }
+    world.inject_each(R0, to, &message);
     world.deliver_all();
 }
 

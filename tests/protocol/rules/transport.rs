@@ -12,7 +12,7 @@ use world::{R0, R3, put};
 fn proposal_is_repeated_once_for_each_marker_that_has_overtaken_it() {
     let mut solo = Solo::new(0);
     let before = solo.next_marker();
-    solo.submit(&solo.write(0, 1));
+    solo.submit_write(0, 1);
     let copies = |solo: &mut Solo, marker| {
         let status = StatusMessage { markers: List(vec![(R0, marker)]), ..solo.status(0, 0, 0) };
         solo.hear_status(2, status).proposals().len()
@@ -34,7 +34,7 @@ fn primary_that_is_heard_has_time_until_the_deadline() {
     use ViewChangeReason::{Deadline, Silence};
     for (heard_for, expected) in [(0, (10, Silence)), (5, (15, Silence)), (600, (40, Deadline))] {
         let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
-        solo.submit(&solo.write(0, 1));
+        solo.submit_write(0, 1);
         let complaint = (1..600).find_map(|tenths| {
             let complaints = solo.pass(Span::milliseconds(100)).complaints();
             if tenths <= heard_for {
@@ -53,9 +53,7 @@ fn batch_is_not_fetched_while_the_primarys_copy_may_be_arriving() {
     for (marker_at, expected) in [(7, 7), (1_000, 10)] {
         let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
         solo.input(Input::Sending(R0));
-        for by in [0, 2, 3] {
-            solo.commit_from(by, 0, 1, solo.batch(1).digest());
-        }
+        solo.commits_from(&[0, 2, 3], 0, 1, solo.batch(1).digest());
         let tenths = (1..600).find(|tenths| {
             solo.input(Input::Sending(R0));
             if *tenths == marker_at {
@@ -138,7 +136,7 @@ fn complaint_passes_over_at_most_f_members_that_decline() {
                 PeerMessage::Status(StatusMessage { declines: true, ..solo.status(0, 0, 0) }),
             );
         }
-        solo.submit(&solo.write(0, 1));
+        solo.submit_write(0, 1);
         assert_eq!(
             solo.pass(Span::seconds(2)).complaints(),
             [(expected, ViewChangeReason::Silence)]
@@ -199,9 +197,7 @@ fn fetches_of_deleted_batches_leave_room_for_a_state_transfer() {
     let mut solo = Solo::with(4, 1, Parameters::default(), ReplicaSettings::default());
     for seq in 129..200 {
         let digest = solo.batch(seq).digest();
-        for by in [0, 2, 3] {
-            drop(solo.commit_from(by, 0, seq, digest));
-        }
+        solo.commits_from(&[0, 2, 3], 0, seq, digest);
     }
     solo.pass(Span::milliseconds(200));
     solo.status_from(2, 0, 128, 199);

@@ -74,8 +74,7 @@ fn complaint_is_repeated_until_the_view_is_entered() {
     let mut solo = with_waiting_request(2);
     let repeats = |solo: &mut Solo| {
         let out = solo.pass(Span::milliseconds(500));
-        !out.pick(|message| matches!(message, PeerMessage::Complaint(View(1))).then_some(()))
-            .is_empty()
+        out.count(|message| matches!(message, PeerMessage::Complaint(View(1)))) > 0
     };
     solo.pass(Span::seconds(2));
     assert!(repeats(&mut solo));
@@ -91,8 +90,7 @@ fn complaint_is_repeated_until_the_view_is_entered() {
 fn backup_complains_if_one_request_waits_for_four_timeouts() {
     let mut solo = with_waiting_request(1);
     for seq in 1..=8 {
-        let batch = solo.batch(seq);
-        solo.decide(0, seq, &batch);
+        solo.decide_write(seq);
         let expected = Vec::from_iter((seq == 8).then_some((1, ViewChangeReason::Deadline)));
         assert_eq!(solo.pass(Span::milliseconds(500)).complaints(), expected);
     }
@@ -117,8 +115,7 @@ fn execution_restarts_view_change_timer() {
     let mut solo = with_waiting_request(1);
     let timeout = solo.replica().view_change_timeout();
     solo.pass(Span(timeout.0 - 1));
-    let batch = solo.batch(1);
-    solo.decide(0, 1, &batch);
+    solo.decide_write(1);
     assert!(solo.pass(timeout).complaints().is_empty(), "the primary may need time to execute it");
     assert_eq!(solo.pass(Span::milliseconds(1)).complaints().len(), 1);
 }
@@ -127,8 +124,7 @@ fn execution_restarts_view_change_timer() {
 #[test]
 fn timers_stop_while_certified_checkpoint_is_ahead() {
     let mut solo = with_waiting_request(1);
-    let certificate = solo.certified(8, Digest::of(b"somewhere"));
-    solo.peer(2, PeerMessage::Stable(certificate));
+    solo.stable_from(2, 8, Digest::of(b"somewhere"));
     assert!(solo.pass(Span::seconds(50)).complaints().is_empty());
 }
 
@@ -136,8 +132,7 @@ fn timers_stop_while_certified_checkpoint_is_ahead() {
 #[test]
 fn timers_stop_during_state_transfer() {
     let mut behind = Behind::new(1);
-    let request = behind.solo.write(3, 1);
-    behind.solo.submit(&request);
+    behind.solo.submit_write(3, 1);
     assert!(behind.solo.pass(Span::seconds(50)).complaints().is_empty());
     assert_eq!(behind.solo.replica().memory_usage().waiting, 1);
 }
@@ -147,8 +142,7 @@ fn timers_stop_during_state_transfer() {
 #[test]
 fn timers_stop_while_weak_quorum_is_ahead() {
     let mut solo = with_waiting_request(1);
-    let batch = solo.batch(2);
-    solo.decide(0, 2, &batch);
+    solo.decide_write(2);
     solo.status_from(2, 0, 0, 2);
     solo.status_from(3, 0, 0, 2);
     assert!(solo.pass(Span::seconds(50)).complaints().is_empty());
@@ -158,8 +152,7 @@ fn timers_stop_while_weak_quorum_is_ahead() {
 #[test]
 fn replica_outside_view_does_not_excuse_primary() {
     let mut solo = with_waiting_request(1);
-    let batch = solo.batch(2);
-    solo.decide(0, 2, &batch);
+    solo.decide_write(2);
     solo.status_from(2, 1, 0, 2);
     solo.status_from(0, 0, 0, 2);
     let reasons = solo.pass(Span::seconds(5)).complaints();
@@ -190,8 +183,7 @@ fn repeated_gaps_do_not_excuse_primary() {
 #[test]
 fn timers_run_if_missing_number_was_executed_by_too_few() {
     let mut solo = with_waiting_request(1);
-    let batch = solo.batch(2);
-    solo.decide(0, 2, &batch);
+    solo.decide_write(2);
     solo.status_from(2, 0, 0, 2);
     assert_eq!(solo.pass(Span::seconds(2)).complaints(), [(1, ViewChangeReason::Silence)]);
 }
@@ -212,8 +204,7 @@ fn backup_forwards_lost_request_until_execution() {
         assert_eq!(relays(&mut solo), [(To::Peer(ReplicaId(0)), request.clone())]);
     }
     solo.status_from(0, 0, 0, 0);
-    let batch = solo.batch_of(&[&request]);
-    solo.decide(0, 1, &batch);
+    solo.decide_requests(1, &[&request]);
     assert_eq!(relays(&mut solo), []);
 }
 
@@ -407,9 +398,7 @@ fn log_has_each_prepared_certificate_once_with_its_batch() {
     });
     assert_eq!(recorded.collect::<Vec<_>>(), [(0, true), (1, true), (2, true)]);
     // It still has the batch.
-    for by in solo.others() {
-        solo.commit_from(by, 2, 1, batch.digest());
-    }
+    solo.commits_from(&solo.others(), 2, 1, batch.digest());
     assert_eq!(solo.executed(), 1);
 }
 
@@ -734,8 +723,7 @@ fn executed_batch_is_voted_on_but_not_executed_again_in_new_view() {
     let mut solo = Solo::new(3);
     let batch = solo.batch(1);
     solo.prepare_batch(0, 1, &batch);
-    solo.commit_from(0, 0, 1, batch.digest());
-    solo.commit_from(1, 0, 1, batch.digest());
+    solo.commits_from(&[0, 1], 0, 1, batch.digest());
     assert_eq!(solo.executed(), 1);
     let certificate = solo.prepared(0, 1, batch.digest(), &[1, 2]);
     let mut out = solo.enter(1, vec![certificate]);
@@ -877,8 +865,7 @@ fn backup_repeats_votes_that_peer_lacks() {
 #[test]
 fn primary_repeats_proposal_that_peer_lacks() {
     let mut solo = Solo::new(0);
-    let request = solo.write(0, 1);
-    let first = solo.submit(&request).proposals();
+    let first = solo.submit_write(0, 1).proposals();
     solo.now = solo.now.plus(solo.settings.status_interval);
     let message = status_with_slots(&solo, &[]);
     assert_eq!(solo.hear_status(2, message).proposals(), first);
@@ -910,10 +897,7 @@ fn checkpoint_votes_and_certificates_are_repeated() {
     solo.stabilise(8);
     let out = solo.status_from(2, 0, 0, 8);
     assert!(out.checkpoints().is_empty());
-    assert_eq!(
-        out.pick(|message| matches!(message, PeerMessage::Stable(_)).then_some(())).len(),
-        1
-    );
+    assert_eq!(out.count(|message| matches!(message, PeerMessage::Stable(_))), 1);
     let out = solo.status_from(2, 0, 8, 8);
     assert!(out.peers().is_empty());
 }
@@ -921,8 +905,7 @@ fn checkpoint_votes_and_certificates_are_repeated() {
 /// A replica that has received a request of client 3.
 fn with_waiting_request(id: u16) -> Solo {
     let mut solo = Solo::new(id);
-    let request = solo.write(3, 1);
-    solo.submit(&request);
+    solo.submit_write(3, 1);
     solo
 }
 

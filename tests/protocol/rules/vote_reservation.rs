@@ -30,10 +30,10 @@ fn prepare_needs_no_sync_in_reserved_range() {
 #[test]
 fn proposal_needs_no_sync_in_reserved_range() {
     let mut solo = solo(0);
-    let out = solo.submit(&solo.write(0, 1));
+    let out = solo.submit_write(0, 1);
     assert_eq!(votes(&out), (0, 1));
     sync_reservation(&mut solo, &out);
-    let out = solo.submit(&solo.write(1, 1));
+    let out = solo.submit_write(1, 1);
     assert_eq!(votes(&out), (1, 0));
 }
 
@@ -105,7 +105,7 @@ fn restarted_backup_prepares_in_next_view() {
 #[test]
 fn restarted_primary_with_reserved_range_resigns() {
     let mut primary = solo(0);
-    let out = primary.submit(&primary.write(0, 1));
+    let out = primary.submit_write(0, 1);
     sync_reservation(&mut primary, &out);
     let out = primary.restart();
     assert_eq!(out.complaints(), [(1, ViewChangeReason::CannotPropose)]);
@@ -122,13 +122,13 @@ fn restarted_primary_with_reserved_range_resigns() {
 #[test]
 fn regular_stop_releases_reserved_range() {
     let mut primary = solo(0);
-    let out = primary.submit(&primary.write(0, 1));
+    let out = primary.submit_write(0, 1);
     sync_reservation(&mut primary, &out);
     let out = primary.input(Input::Shutdown);
     assert_eq!(reservation(&out), Some((View(0), Seq(1))));
     let out = primary.restart();
     assert_eq!(out.complaints(), []);
-    assert_eq!(primary.submit(&primary.write(1, 1)).proposals().len(), 1);
+    assert_eq!(primary.submit_write(1, 1).proposals().len(), 1);
 
     let mut backup = solo(1);
     let (_, out) = propose(&mut backup, 1);
@@ -166,8 +166,7 @@ fn log_compaction_keeps_reservation() {
     solo.decide_up_to(interval - 1);
     let (_, out) = propose(&mut solo, interval + 1);
     let range = reservation(&out).expect("a range is reserved");
-    let batch = solo.batch(interval);
-    solo.decide(0, interval, &batch);
+    solo.decide_write(interval);
     let out = solo.stabilise(interval);
     let head = out.compaction.expect("the log is compacted").head;
     assert!(head.contains(&Record::Reserved(range.0, range.1)), "{head:?}");

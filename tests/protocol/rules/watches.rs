@@ -1,12 +1,12 @@
 //! The streams of one replica: rules RD-8, RD-12 and RD-13.
 
-use crate::commands::{administer, next_request, order, set_rights};
+use crate::commands::{limit, next_request, order};
 use quorate_core::types::{Digest, RequestNumber, Span};
 use quorate_core::wire::List;
 use quorate_message::stream::{
     MAX_CREDIT, Page, STREAM_LIFETIME, StreamId, StreamedEvent, WatchCredit,
 };
-use quorate_message::{ClientMessage, PeerMessage, ToClient};
+use quorate_message::{ClientMessage, ToClient};
 use quorate_replica::Notice;
 use quorate_state::stream::{Position, Topic};
 use quorate_state::{KeyRange, Right, Rights};
@@ -156,8 +156,7 @@ fn open_stream_sends_no_event_after_its_right_was_removed() {
     let mut solo = Solo::new(1);
     send(&mut solo, grant("a"));
     let keys = vec![Right { keys: KeyRange::prefix(b"b"), read: true, write: false }].into();
-    let change = set_rights(&solo, WATCHER, Rights { keys, ..Rights::default() });
-    administer(&mut solo, change).expect("allowed");
+    limit(&mut solo, WATCHER, Rights { keys, ..Rights::default() });
     let [page] = &pages(&write(&mut solo, "a", "secret"))[..] else { panic!("one page") };
     assert!(page.is_refused && revisions(page) == (1, vec![], 1));
 }
@@ -167,8 +166,7 @@ fn open_stream_sends_no_event_after_its_right_was_removed() {
 fn diverged_replica_sends_no_pages() {
     let mut solo = Solo::new(1);
     solo.decide_up_to(8);
-    let certificate = solo.certified(8, Digest::of(b"another state"));
-    solo.peer(2, PeerMessage::Stable(certificate));
+    solo.stable_from(2, 8, Digest::of(b"another state"));
     assert_eq!(pages(&solo.client(WATCHER, ClientMessage::Credit(grant("")))), []);
 }
 
@@ -195,7 +193,7 @@ fn streams_are_examined_only_when_their_keys_change() {
     let key = "k".repeat(250);
     let neighbours: Vec<_> = (0..250).map(|at| put(&format!("{}j", &key[..at]), "")).collect();
     let operations: Vec<&[u8]> = neighbours.iter().map(Vec::as_slice).collect();
-    solo.decide(0, 1, &solo.batch_of(&[&solo.request(2, 1, 0, &operations)]));
+    solo.decide_requests(1, &[&solo.request(2, 1, 0, &operations)]);
     for watch in (0..200).map(RequestNumber) {
         let stream = StreamId { watch, restarts: 1 };
         let from = Position::after(251);
@@ -221,7 +219,7 @@ fn watches_that_catch_up_leave_the_budget_for_requests_alone() {
     let mut solo = Solo::new(1);
     let puts: Vec<_> = (0..128).map(|key| put(&format!("a{key}"), "")).collect();
     let operations: Vec<&[u8]> = puts.iter().map(Vec::as_slice).collect();
-    solo.decide(0, 1, &solo.batch_of(&[&solo.request(2, 1, 0, &operations)]));
+    solo.decide_requests(1, &[&solo.request(2, 1, 0, &operations)]);
     let mut inline = 0;
     for watch in (0..500).map(RequestNumber) {
         let grant = WatchCredit { stream: StreamId { watch, restarts: 1 }, ..grant("a") };

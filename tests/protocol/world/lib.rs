@@ -287,6 +287,13 @@ impl World {
         self.inject_frame(from, to, &message.to_frame(self.epoch.number()));
     }
 
+    /// Injects the same message at each of these replicas, one after the other.
+    pub fn inject_each(&mut self, from: ReplicaId, to: &[ReplicaId], message: &PeerMessage) {
+        for to in to {
+            self.inject(from, *to, message.clone());
+        }
+    }
+
     /// Passes a message to its recipient, whatever the network's rules.
     pub fn arrive(&mut self, flight: Flight) {
         self.inject_frame(flight.from, flight.to, &flight.message.to_frame(flight.epoch));

@@ -2,7 +2,9 @@
 
 use crate::{Cluster, Member, Node, parameters};
 pub use crate::{Out, SESSION, get, put};
-use quorate_core::types::{ClientId, Digest, Instant, ReplicaId, Seq, Span, Timestamp, View};
+use quorate_core::types::{
+    ClientId, Digest, Instant, Nonce, ReplicaId, Seq, Span, Timestamp, View,
+};
 use quorate_core::wire::{self, List};
 use quorate_message::{
     Batch, BatchItem, Checkpoint, CheckpointCertificate, ClientMessage, Commit, DropReason,
@@ -13,6 +15,7 @@ use quorate_message::{
 use quorate_replica::{
     Input, Notice, Outgoing, Participation, ReplicaSettings, To, ViewChangeReason,
 };
+use quorate_state::Tree;
 use quorate_state::tree::Path;
 
 /// The replica under test.
@@ -32,8 +35,7 @@ impl Solo {
 
     pub fn with(replicas: u16, id: u16, parameters: Parameters, settings: ReplicaSettings) -> Solo {
         let mut solo = Solo::before_start(replicas, id, parameters, settings);
-        let _ = solo.start();
-        solo.answer_start();
+        solo.restart();
         if let Ok(situation) = std::env::var("QUORATE_SITUATION") {
             solo.enter_situation(&situation);
         }
@@ -70,6 +72,21 @@ impl Solo {
         let batching_delay = if waits { settings.batching_delay } else { Span(0) };
         let settings = ReplicaSettings { eager_batches, batching_delay, ..settings };
         Solo::stopped(id, Cluster::new(replicas, 4, parameters), settings)
+    }
+
+    /// A replica in an epoch that ends at 40, because replica 3 lost its disk.
+    pub fn before_end_of_epoch(id: u16) -> Solo {
+        let mut solo = Solo::new(id);
+        solo.order_lost_disk(1);
+        solo
+    }
+
+    /// A replica that has executed 40, which is the last number of its epoch.
+    pub fn before_last_checkpoint(id: u16) -> Solo {
+        let mut solo = Solo::before_end_of_epoch(id);
+        solo.advance_to(32);
+        solo.decide_up_to(40);
+        solo
     }
 
     pub fn participation(&self) -> &Participation {
@@ -165,13 +182,7 @@ impl Solo {
     }
 
     pub fn answer_start_from(&mut self, from: u16, held: Vec<SignedVote>) -> Out {
-        let answer = StartAnswer {
-            nonce: self.nonce(),
-            view: View(0),
-            highest: None,
-            stable: None,
-            held: List(held),
-        };
+        let answer = StartAnswer { held: List(held), ..empty_start_answer(self.nonce()) };
         self.peer(from, PeerMessage::StartAnswer(Box::new(answer)))
     }
 
@@ -186,6 +197,10 @@ impl Solo {
 
     pub fn submit(&mut self, request: &Signed<Request>) -> Out {
         self.client(request.body.client.0, ClientMessage::Request(request.clone()))
+    }
+
+    pub fn submit_write(&mut self, client: u32, number: u64) -> Out {
+        self.submit(&self.write(client, number))
     }
 
     pub fn batch_of(&self, requests: &[&Signed<Request>]) -> Batch {
@@ -240,6 +255,14 @@ impl Solo {
         self.peer(by.id().0, PeerMessage::Commit(vote))
     }
 
+    pub fn commits_from(&mut self, voters: &[u16], view: u64, seq: u64, digest: Digest) -> Out {
+        let mut out = Out::default();
+        for by in voters {
+            out.extend(self.commit_from(*by, view, seq, digest));
+        }
+        out
+    }
+
     pub fn checkpoint_from(&mut self, by: impl Member, seq: u64, digest: Digest) -> Out {
         let vote = self.checkpoint(by, seq, digest);
         self.peer(by.id().0, PeerMessage::Checkpoint(vote))
@@ -258,12 +281,21 @@ impl Solo {
         self.peer(self.others()[0], message)
     }
 
+    /// Decides a batch with these requests, in view 0.
+    pub fn decide_requests(&mut self, seq: u64, requests: &[&Signed<Request>]) -> Out {
+        self.decide(0, seq, &self.batch_of(requests))
+    }
+
+    /// Decides a batch with the write of client 0 that has this number, in view 0.
+    pub fn decide_write(&mut self, seq: u64) -> Out {
+        self.decide(0, seq, &self.batch(seq))
+    }
+
     /// Decides a batch with one write of client 0 for each number up to `last`.
     pub fn decide_up_to(&mut self, last: u64) -> Out {
         let mut out = Out::default();
         for seq in self.executed() + 1..=last {
-            let batch = self.batch(seq);
-            out.extend(self.decide(0, seq, &batch));
+            out.extend(self.decide_write(seq));
         }
         out
     }
@@ -275,9 +307,26 @@ impl Solo {
 
     /// The other replicas sign the same state as this replica, so its checkpoint becomes stable.
     pub fn stabilise(&mut self, seq: u64) -> Out {
-        let digest = self.state_at(seq).digest();
-        let certificate = self.certified(seq, digest);
-        self.peer(self.others()[0], PeerMessage::Stable(certificate))
+        self.stable_from(self.others()[0], seq, self.state_at(seq).digest())
+    }
+
+    /// A peer shows the certificate of a state with this digest.
+    pub fn stable_from(&mut self, by: u16, seq: u64, digest: Digest) -> Out {
+        self.peer(by, PeerMessage::Stable(self.certified(seq, digest)))
+    }
+
+    /// Answers the fetches in `asking`, and all that follow, from a state.
+    pub fn serve_state(&mut self, seq: u64, tree: &Tree, asking: &Out) -> Out {
+        let mut asked = parts_asked(asking);
+        assert!(!asked.is_empty(), "the replica fetches a state");
+        let mut out = Out::default();
+        while let Some((from, path)) = asked.pop() {
+            let part = tree.part(&path, 256 << 10).expect("the state has it");
+            let step = self.peer(from, PeerMessage::Part(Seq(seq), path, part));
+            asked.extend(parts_asked(&step));
+            out.extend(step);
+        }
+        out
     }
 
     /// Executes all numbers up to this checkpoint, and makes it stable.
@@ -336,6 +385,11 @@ impl Solo {
         self.order_next_keys(seq, all)
     }
 
+    /// Decides at this number that replica 3 has lost its disk, so that the epoch must end.
+    pub fn order_lost_disk(&mut self, seq: u64) -> Out {
+        self.order_next_key(seq, &self.next_key(3, 1))
+    }
+
     /// Decides a batch with these announcements.
     pub fn order_next_keys(&mut self, seq: u64, all: Vec<Signed<NextKey>>) -> Out {
         let batch = Batch::new(self.wall(), all.into_iter().map(BatchItem::NextKey).collect());
@@ -360,6 +414,13 @@ impl Solo {
             stable: Seq(stable),
             executed: Seq(executed),
             ..StatusMessage::default()
+        }
+    }
+
+    /// All peers report their view and their last executed number. No time passes.
+    pub fn others_send_status(&mut self, view: u64, executed: u64) {
+        for by in self.others() {
+            self.peer(by, PeerMessage::Status(self.status(view, 0, executed)));
         }
     }
 
@@ -534,6 +595,11 @@ impl Out {
         self.peers().into_iter().filter_map(|(_, message)| which(message)).collect()
     }
 
+    /// The number of such messages to replicas.
+    pub fn count(&self, which: impl Fn(&PeerMessage) -> bool) -> usize {
+        self.peers().into_iter().filter(|(_, message)| which(message)).count()
+    }
+
     pub fn to_clients(&self) -> Vec<(ClientId, ToClient)> {
         self.all()
             .filter_map(|outgoing| match outgoing {
@@ -623,11 +689,10 @@ impl Behind {
         }
         let target = 40;
         let digest = donor.state_at(target).digest();
-        let certificate = solo.certified(target, digest);
         let from = solo.others()[0];
         solo.status_from(from, 0, target, target);
         solo.pass(Span::seconds(2));
-        let out = solo.peer(from, PeerMessage::Stable(certificate));
+        let out = solo.stable_from(from, target, digest);
         assert!(solo.replica().is_in_transfer(), "{:?}", out.notices);
         let asked = parts_asked(&out);
         Behind { solo, donor, target, asked }
@@ -663,4 +728,9 @@ pub fn parts_asked(out: &Out) -> Vec<(u16, Path)> {
             _ => None,
         })
         .collect()
+}
+
+/// The start answer of a peer that is in view 0 and holds nothing.
+pub fn empty_start_answer(nonce: Nonce) -> StartAnswer {
+    StartAnswer { nonce, view: View(0), highest: None, stable: None, held: List::default() }
 }

@@ -2,11 +2,10 @@
 
 use crate::samples::Samples;
 use bytes::Bytes;
-use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Timestamp, View};
+use quorate_core::types::{ClientId, Epoch, Timestamp};
 use quorate_core::wire;
 use quorate_message::{
-    Author, Batch, BatchItem, DropReason, PeerMessage, PrePrepare, ReceivedMessage,
-    UnverifiedMessage, Verifier,
+    Author, Batch, BatchItem, DropReason, PeerMessage, ReceivedMessage, UnverifiedMessage, Verifier,
 };
 use world::certificates::request_body;
 
@@ -108,10 +107,7 @@ fn proposal_with_forged_request_passes_until_its_batch_is_checked() {
     let body = request_body(0, 1, 0, &["a"]);
     let forged = samples.cluster.sign_as(Author::Client(ClientId(1)), body);
     let batch = Batch::new(Timestamp(1), vec![BatchItem::Request(forged)]);
-    let view = View::FIRST;
-    let seq = Seq(1);
-    let proposal = PrePrepare { view, seq, digest: batch.digest(), by: ReplicaId(0) };
-    let proposal = samples.cluster.sign(proposal);
+    let proposal = samples.cluster.pre_prepare(0, 1, batch.digest());
     let message = PeerMessage::Propose(proposal, Some(batch));
     let frame = Bytes::from(message.to_frame(Epoch::FIRST));
     let unjudged: UnverifiedMessage =
