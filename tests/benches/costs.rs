@@ -190,7 +190,7 @@ fn new_view(world: &World, view: u64, replicas: [u16; 3]) -> Signed<NewView> {
 ///
 /// Three large results are stored for client 1.
 fn filled() -> World {
-    let mut world = World::with(4, Parameters::default(), ReplicaSettings::default());
+    let mut world = World::with(4, Parameters::recommended(), ReplicaSettings::default());
     let put = |key: &[u8], bytes: usize| KvOperation::put(key, &vec![7; bytes]).to_bytes();
     let mut number = 0;
     let mut submit = |world: &mut World, puts: Vec<Vec<u8>>| {

@@ -117,7 +117,7 @@ pub fn frequent_checkpoints() -> Parameters {
         checkpoint_interval: 8,
         window: 32,
         recovery_spacing: Span::ZERO,
-        ..Parameters::default()
+        ..Parameters::recommended()
     }
 }
 
@@ -168,7 +168,7 @@ impl Cluster {
 
     /// Like [`Cluster::create_files`], with this number of clients.
     pub fn create_files_for_clients(clients: u32) -> Cluster {
-        Cluster::create(builder(Parameters::default()).clients(clients))
+        Cluster::create(builder(Parameters::recommended()).clients(clients))
     }
 
     /// Like [`Cluster::create_files`], with these options.

@@ -130,7 +130,7 @@ impl Trial {
             clients: self.clients,
             host: self.host.clone(),
             ports: Ports::From(self.base_port),
-            parameters: Parameters::default().with(&new.set),
+            parameters: Parameters::recommended().with(&new.set),
             ..InitOptions::default()
         }
     }

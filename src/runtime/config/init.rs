@@ -74,7 +74,7 @@ impl Default for InitOptions {
             parties: Vec::new(),
             host: "127.0.0.1".to_string(),
             ports: Ports::From(7100),
-            parameters: Parameters::default(),
+            parameters: Parameters::recommended(),
             origin: None,
             restored_clients: Vec::new(),
             has_policies: false,

@@ -144,7 +144,7 @@ async fn writes_stay_fast_under_requests_of_many_empty_operations() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_fetches() {
     let _alone = ONE_ATTACK.lock().await;
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
     let client = cluster.client(0).await;
     for number in 0..16u8 {
@@ -169,7 +169,7 @@ async fn writes_stay_fast_under_fetches() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_forged_requests() {
     let _alone = ONE_ATTACK.lock().await;
-    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
+    let (cluster, mut processes) = cluster_of_processes(Parameters::recommended());
     let large = LargeValue::of(&cluster);
     let forged = Signed { signature: large.put.signature, ..large.gets };
     let attack = Attack::of_client(&cluster, 5_000, vec![frame(&ClientMessage::Request(forged))]);
@@ -242,7 +242,7 @@ fn is_refused_for_debt(result: &[u8]) -> bool {
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_refused_requests() {
     let _alone = ONE_ATTACK.lock().await;
-    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
+    let (cluster, mut processes) = cluster_of_processes(Parameters::recommended());
     let unlisted = SecretKey::from_seed(&[77; 32]);
     let body = Request { key: unlisted.public(), ..LargeValue::of(&cluster).gets.body };
     let request = Signed::sign(body, &cluster.config(0).directory.cluster(), &unlisted);
@@ -264,7 +264,7 @@ pub(super) fn require_release_build() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn writes_stay_fast_under_requests_for_status_and_evidence() {
     let _alone = ONE_ATTACK.lock().await;
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
     let [first, second] = [512, 511].map(|count| Box::new(view_change(&cluster, count, [0, 1, 2])));
     let evidence = peer_frame(&PeerMessage::Evidence(Evidence::ViewChange(first, second)));
@@ -485,7 +485,7 @@ async fn attack_by_replica(
     frames: impl FnOnce(&Cluster) -> Vec<Bytes>,
 ) {
     let _alone = ONE_ATTACK.lock().await;
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
     let client = cluster.client(0).await;
     let attack = Attack::of_replica(&cluster, rate, frames(&cluster));

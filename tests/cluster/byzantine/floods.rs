@@ -39,7 +39,7 @@ const OPEN_CONNECTIONS: usize = 10_000;
 #[ignore = "slow: CI runs it in a release build"]
 async fn flood_of_strangers_needs_little_memory_and_blocks_no_party() {
     raise_file_limit();
-    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
+    let (cluster, mut processes) = cluster_of_processes(Parameters::recommended());
     let client = cluster.client(0).await;
     write(&client).await;
     let before = peak_memory(&processes);
@@ -112,7 +112,7 @@ async fn clients_that_read_no_answers_need_limited_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn replica_that_sends_length_bombs_and_floods_needs_limited_memory() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
     let client = cluster.client(0).await;
     write(&client).await;

@@ -306,7 +306,7 @@ async fn silent_replica_does_not_make_status_wait_for_its_evidence() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn client_with_an_old_cluster_file_blames_nobody_for_a_value_above_its_limit() {
-    let (cluster, processes) = cluster_of_processes(Parameters::default());
+    let (cluster, processes) = cluster_of_processes(Parameters::recommended());
     let outdated = cluster.client_builder(1);
     let limits = "result_bytes=8MiB bundle_bytes=8MiB batch_bytes=9MiB client_kept_bytes=20MiB";
     let change = format!("config set {limits} --force --admin-key keys/admin-0.key");
@@ -381,7 +381,7 @@ struct Battle {
 
 impl Battle {
     async fn start<A: Attack>(attack: impl FnOnce(&Cluster) -> A) -> Battle {
-        let cluster = Cluster::create_files(Parameters::default());
+        let cluster = Cluster::create_files(Parameters::recommended());
         let attack = Arc::new(attack(&cluster));
         let address = cluster.config(3).listen_address().expect("an address");
         let endpoint = cluster.replica_endpoint(3);

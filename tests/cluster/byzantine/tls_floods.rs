@@ -166,7 +166,7 @@ struct Target {
 
 impl Target {
     async fn start() -> Target {
-        let cluster = Cluster::create_files(Parameters::default());
+        let cluster = Cluster::create_files(Parameters::recommended());
         let processes = start_processes(&cluster, &[0, 1, 2]);
         let target = Target { writer: cluster.client(0).await, processes, cluster };
         target.write().await;

@@ -263,7 +263,7 @@ fn join_and_volume_install_later_epochs_but_no_fork() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_of_an_ended_epoch_are_marked() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let founders = start_processes(&cluster, &[0, 1, 2]);
     let layout = &cluster.layout;
     cluster.client(0).await.put(b"debt", b"0").await.expect("written");

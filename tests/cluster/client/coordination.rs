@@ -218,7 +218,7 @@ async fn lying_replica_forges_no_change_and_no_lock() {
     let (readers, watches_each, locks) = if soak.is_some() { (10, 100, 100) } else { (3, 10, 2) };
     let ttl = if soak.is_some() { Duration::from_secs(30) } else { TEST_TIMEOUT };
     // The history reaches its limit early, and still covers a view change.
-    let parameters = Parameters { history_bytes: 8 << 20, ..Parameters::default() };
+    let parameters = Parameters { history_bytes: 8 << 20, ..Parameters::recommended() };
     let ports = Ports::Given(ports::free(4));
     let options = InitOptions { ports, clients: 13, parameters, ..InitOptions::default() };
     let cluster = Cluster::create_files_with(options);

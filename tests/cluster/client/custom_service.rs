@@ -90,7 +90,7 @@ impl Service for Leases {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn application_runs_its_own_service_and_client() -> TestResult {
-    let parameters = Parameters { checkpoint_interval: 8, window: 32, ..Parameters::default() };
+    let parameters = Parameters { checkpoint_interval: 8, window: 32, ..Parameters::recommended() };
     let mut cluster = Cluster::builder().parameters(parameters).service(Leases).start().await?;
     let anna = TypedClient::<Leases>::new(cluster.client().await?);
     let bert = TypedClient::<Leases>::new(cluster.client().await?);

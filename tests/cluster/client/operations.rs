@@ -6,7 +6,7 @@ use quorate_message::Parameters;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_writes_compares_lists_and_deletes() {
-    let cluster = Cluster::start(Parameters::default()).await;
+    let cluster = Cluster::start(Parameters::recommended()).await;
     let client = cluster.client(0).await;
     let first = client.put(b"a", b"1").await.expect("written");
     let second = client.put(b"a", b"2").await.expect("written");
@@ -46,7 +46,7 @@ async fn client_writes_compares_lists_and_deletes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strings_and_bytes_name_the_same_keys() {
-    let cluster = Cluster::start(Parameters::default()).await;
+    let cluster = Cluster::start(Parameters::recommended()).await;
     let client = cluster.client(0).await;
     // This compiles only if the futures are `Send`.
     let task = tokio::spawn(async move {
@@ -65,7 +65,7 @@ async fn strings_and_bytes_name_the_same_keys() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn each_caller_of_an_overloaded_client_gets_its_answer() {
     const CALLERS: u64 = 12_000;
-    let mut cluster = Cluster::start(Parameters::default()).await;
+    let mut cluster = Cluster::start(Parameters::recommended()).await;
     let call_all = async |client: quorate_client::KeyValueClient| {
         let mut callers = tokio::task::JoinSet::new();
         for number in 0..CALLERS {
@@ -101,7 +101,7 @@ async fn each_caller_of_an_overloaded_client_gets_its_answer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropped_writes_disturb_no_other_caller() {
     const DROPPED: u32 = 400;
-    let cluster = Cluster::start(Parameters::default()).await;
+    let cluster = Cluster::start(Parameters::recommended()).await;
     let client = cluster.client(0).await;
     client.put(b"key", b"before").await.expect("written");
     for number in 0..DROPPED {
@@ -124,7 +124,7 @@ async fn dropped_writes_disturb_no_other_caller() {
 /// K9
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_without_quorum_times_out_and_names_missing_replicas() {
-    let mut cluster = Cluster::start(Parameters::default()).await;
+    let mut cluster = Cluster::start(Parameters::recommended()).await;
     let client = cluster.client_with_short_timeout(0).await;
     // On a slow machine, the first writes may time out.
     while client.put(b"key", b"before").await.is_err() {}
@@ -149,7 +149,7 @@ async fn write_without_quorum_times_out_and_names_missing_replicas() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_without_any_replica_is_reported_as_not_sent() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let client = cluster.client_with_short_timeout(0).await;
     let error = client.put(b"key", b"value").await.expect_err("no replica runs");
     // This is how `main` prints an error that it returns.
@@ -164,7 +164,7 @@ async fn write_without_any_replica_is_reported_as_not_sent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_without_a_quorum_fails_like_a_read() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let client = cluster.client_with_short_timeout(0).await;
     let failed = tokio::join!(client.history("key"), client.history_with_receipt("key"));
     assert!(
@@ -175,7 +175,7 @@ async fn history_without_a_quorum_fails_like_a_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn false_history_is_outvoted() {
-    let builder = builder(Parameters::default()).byzantine(2, "client-deceiver");
+    let builder = builder(Parameters::recommended()).byzantine(2, "client-deceiver");
     let cluster = Cluster::start_with(builder).await;
     let written = cluster.client(0).await.put("key", "1").await.expect("a quorum");
     let reader = cluster.client(1).await;

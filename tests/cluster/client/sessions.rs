@@ -31,7 +31,7 @@ fn client_files(directory: &Path) -> Vec<PathBuf> {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn commands_share_one_configuration_and_write_no_files() {
-    let (cluster, processes) = cluster_of_processes(Parameters::default());
+    let (cluster, processes) = cluster_of_processes(Parameters::recommended());
     let files = client_files(&cluster.layout.directory);
     let mut watch = processes.command(&["watch", "k", "--from-revision", "1"]);
     let (watch, mut lines) = Background::with_lines(&mut watch);
@@ -57,7 +57,7 @@ fn commands_share_one_configuration_and_write_no_files() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn sixty_four_clients_use_one_key_together() {
-    let cluster = Cluster::start(Parameters::default()).await;
+    let cluster = Cluster::start(Parameters::recommended()).await;
     let mut tasks = JoinSet::new();
     for _ in 0..64 {
         let client = cluster.client(0).await;
@@ -78,7 +78,8 @@ async fn sixty_four_clients_use_one_key_together() {
 /// CL-13: each write evicts the other client's session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn evicted_client_continues() {
-    let cluster = Cluster::start(Parameters { client_sessions: 1, ..Parameters::default() }).await;
+    let cluster =
+        Cluster::start(Parameters { client_sessions: 1, ..Parameters::recommended() }).await;
     let client = cluster.client(0).await;
     let sibling = cluster.client(0).await;
     let write =
@@ -104,7 +105,7 @@ async fn evicted_client_continues() {
 async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
     const COMMANDS: u64 = 40;
     let (cluster, processes) =
-        cluster_of_processes(Parameters { client_sessions: 12, ..Parameters::default() });
+        cluster_of_processes(Parameters { client_sessions: 12, ..Parameters::recommended() });
     let busy = cluster.client(0).await;
     let mut writes = 0;
     for turn in 0..COMMANDS {
@@ -136,7 +137,7 @@ async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
 /// process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_renewal_overtakes_data_that_is_held_back() {
-    let (cluster, _processes) = cluster_of_processes(Parameters::default());
+    let (cluster, _processes) = cluster_of_processes(Parameters::recommended());
     let limit = "client rights client-0 --allow rw: --max-rate 1 --admin-key keys/admin-0.key";
     expect_exit(&cluster.layout, 0, &format!("{limit} --config config/client-0.toml"));
     let client = cluster.client(0).await;

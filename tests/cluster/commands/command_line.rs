@@ -17,7 +17,7 @@ fn code_and_text(output: Output) -> (Option<i32>, String) {
 
 #[test]
 fn client_commands_return_results_and_exit_codes() {
-    let (_cluster, mut processes) = cluster_of_processes(Parameters::default());
+    let (_cluster, mut processes) = cluster_of_processes(Parameters::recommended());
     let run = |arguments: &[&str]| code_and_text(processes.run(arguments));
     assert_eq!(run(&["put", "greeting", "hello"]), (Some(0), "written at revision 2\n".to_owned()));
     assert_eq!(run(&["get", "greeting"]), (Some(0), "hello".to_owned()));
@@ -50,7 +50,7 @@ fn client_commands_return_results_and_exit_codes() {
 
 #[test]
 fn commands_accept_keys_and_values_of_any_bytes() {
-    let (_cluster, processes) = cluster_of_processes(Parameters::default());
+    let (_cluster, processes) = cluster_of_processes(Parameters::recommended());
     let directory = tempfile::tempdir().expect("a directory");
     let value = directory.path().join("value");
     std::fs::write(&value, b"\0value\xff").expect("a writable disk");
@@ -89,7 +89,7 @@ fn rejects_missing_or_ambiguous_keys_and_values() {
 
 #[test]
 fn transaction_changes_several_keys_and_history_can_be_read_until_it_is_deleted() {
-    let (_cluster, processes) = cluster_of_processes(Parameters::default());
+    let (_cluster, processes) = cluster_of_processes(Parameters::recommended());
     let run = |arguments: &[&str]| code_and_text(processes.run(arguments));
     let take =
         ["txn", "if absent leader", "put leader host-1", "put epoch 7", "else", "get leader"];
@@ -240,7 +240,7 @@ fn changes_are_watched_and_locks_and_leases_end() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn leader_resigns_on_signal_and_commands_end_with_their_lease() {
-    let (cluster, processes) = cluster_of_processes(Parameters::default());
+    let (cluster, processes) = cluster_of_processes(Parameters::recommended());
     let run =
         |arguments: &[&str]| String::from_utf8(processes.run(arguments).stdout).expect("text");
     // Starts a command of another client, and waits for its first line or its end.
@@ -279,7 +279,7 @@ fn leader_resigns_on_signal_and_commands_end_with_their_lease() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn no_fatal_signal_leaves_the_command_running_without_its_lock() {
-    let (cluster, _processes) = cluster_of_processes(Parameters::default());
+    let (cluster, _processes) = cluster_of_processes(Parameters::recommended());
     // The loop ends with its parent, so that a failure closes the pipe.
     let script = "for s in USR1 USR2 ALRM TERM; do trap \"echo $s\" $s; done; \
                   echo $$; while kill -0 $PPID; do sleep 0.05; done";
@@ -554,7 +554,7 @@ fn added_client_revokes_itself_and_no_other() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn new_client_is_not_told_that_it_is_unlisted_after_restart() {
-    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
+    let (cluster, mut processes) = cluster_of_processes(Parameters::recommended());
     processes
         .expect(0, "client add billing --dir billing --allow rw: --admin-key keys/admin-0.key");
     processes.kill_all();
@@ -676,7 +676,7 @@ fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
 
 #[test]
 fn command_without_cluster_has_its_own_exit_code() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let mut command = quorate();
     command.args(["put", "key", "value", "--timeout", "300ms", "--config"]);
     let output = command.arg(&cluster.layout.clients[0]).output().expect("the replica starts");
@@ -692,7 +692,7 @@ fn command_without_cluster_has_its_own_exit_code() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn command_says_why_it_waits_for_a_stopped_cluster() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let processes = start_processes(&cluster, &[]);
     let mut get = processes.command(&["get", "key", "-o", "json"]);
     let mut get = get.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
@@ -707,7 +707,7 @@ fn command_says_why_it_waits_for_a_stopped_cluster() {
 
 #[test]
 fn keep_alive_keeps_trying_during_outage() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let mut command = quorate();
     command.args(["lease", "keep-alive", "7", "--timeout", "100ms", "--config"]);
     command.arg(&cluster.layout.clients[0]).stderr(Stdio::piped());
@@ -729,7 +729,7 @@ fn errors_about_unusable_files_and_hosts_give_advice() {
     let pipe = directory.path().join("pipe");
     let made = Command::new("mkfifo").arg(&pipe).status();
     assert!(made.is_ok_and(|status| status.success()));
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let config = cluster.layout.clients[0].display().to_string();
     let pipe = pipe.display().to_string();
     let mistakes = [
@@ -772,7 +772,7 @@ fn errors_about_unusable_files_and_hosts_give_advice() {
 
 #[test]
 fn config_check_reports_as_text_and_json() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let check = |more: &[&str]| {
         let mut command = quorate();
         command.args(["config", "check"]).args(&cluster.layout.replicas).args(more);
@@ -803,7 +803,7 @@ fn init_does_not_panic_if_output_is_closed() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn node_raises_its_limit_of_open_files() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -Sn 256 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_quorate")]);
     command.args(["node", "--config"]).arg(&cluster.layout.replicas[0]);

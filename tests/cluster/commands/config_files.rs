@@ -38,7 +38,7 @@ fn files_from_init_load_with_their_keys_and_defaults() {
     let (_directory, layout) = new_cluster();
     let cluster = ClusterFile::load(&layout.cluster).expect("the file just written");
     assert_eq!(cluster.id(), layout.id);
-    assert_eq!(cluster.parameters, Parameters::default());
+    assert_eq!(cluster.parameters, Parameters::recommended());
     for (id, path) in (0..).map(ReplicaId).zip(&layout.replicas) {
         let config = ReplicaConfig::load(path).expect("the file just written");
         assert_eq!((config.id, config.directory.cluster()), (id, layout.id));

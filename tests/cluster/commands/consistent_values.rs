@@ -14,7 +14,7 @@ fn first_object(cluster: &Cluster, line: &str) -> Value {
 
 #[test]
 fn lease_id_of_every_command_is_accepted_by_revoke() {
-    let (cluster, processes) = cluster_of_processes(Parameters::default());
+    let (cluster, processes) = cluster_of_processes(Parameters::recommended());
     let run = |line: &str| first_object(&cluster, line);
     let granted = run("lease grant 1h");
     let lease = granted["lease"].as_str().expect("a string, which JavaScript cannot round");
@@ -45,7 +45,7 @@ fn lease_id_of_every_command_is_accepted_by_revoke() {
 
 #[test]
 fn printed_times_and_keys_are_accepted_as_bounds() {
-    let (cluster, _processes) = cluster_of_processes(Parameters::default());
+    let (cluster, _processes) = cluster_of_processes(Parameters::recommended());
     let run = |line: &str| first_object(&cluster, line);
     run("put a 1");
     run("put b 2 --receipt receipt");
@@ -58,7 +58,7 @@ fn printed_times_and_keys_are_accepted_as_bounds() {
 
 #[test]
 fn global_options_work_before_between_and_after_subcommands() {
-    let (cluster, _processes) = cluster_of_processes(Parameters::default());
+    let (cluster, _processes) = cluster_of_processes(Parameters::recommended());
     let all = format!("{CONFIG} -o json --timeout 1m");
     for line in [
         format!("{all} lease list"),

@@ -42,7 +42,7 @@ async fn replica_starts_with_8_gib_of_data() {
     }
     let cluster = Cluster::create_files_with(InitOptions {
         ports: Ports::Given(ports::free(4)),
-        parameters: Parameters { data_bytes: DATA_BYTES + GIB, ..Parameters::default() },
+        parameters: Parameters { data_bytes: DATA_BYTES + GIB, ..Parameters::recommended() },
         ..InitOptions::default()
     });
     let mut processes = replica_processes(&cluster);

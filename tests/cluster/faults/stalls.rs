@@ -46,7 +46,7 @@ async fn paused_replicas_block_no_writes_and_catch_up() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn replica_catches_up_after_many_large_writes() {
     let value = vec![7; 512 << 10];
-    for parameters in [Parameters::default(), frequent_checkpoints()] {
+    for parameters in [Parameters::recommended(), frequent_checkpoints()] {
         let mut cluster = Cluster::start(parameters).await;
         let client = cluster.client(0).await;
         client.put(b"first", b"").await.expect("written");

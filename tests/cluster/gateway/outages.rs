@@ -175,7 +175,7 @@ async fn start_lossy(cluster: &mut Cluster, loses: Loses) -> Switch {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn gateway_that_the_replicas_refuse_has_no_quorum() {
-    let (cluster, processes) = cluster_of_processes(Parameters::default());
+    let (cluster, processes) = cluster_of_processes(Parameters::recommended());
     let served = Served::new(cluster.client_builder(1)).await;
     served.wait_until_serving().await;
     let revoke = "client revoke client-1 --admin-key keys/admin-0.key";
@@ -188,7 +188,7 @@ async fn gateway_that_the_replicas_refuse_has_no_quorum() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn calls_that_require_a_leader_are_refused_while_two_replicas_hang() {
-    let (cluster, processes) = cluster_of_processes(Parameters::default());
+    let (cluster, processes) = cluster_of_processes(Parameters::recommended());
     let served = Served::new(cluster.client_builder(0)).await;
     let idle = Served::new(cluster.client_builder(0)).await;
     served.wait_until_serving().await;
@@ -257,7 +257,7 @@ async fn calls_that_require_a_leader_are_refused_while_two_replicas_hang() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn write_that_was_sent_into_a_partition_times_out_and_is_executed_later() {
-    let mut cluster = Cluster::create_files(Parameters::default());
+    let mut cluster = Cluster::create_files(Parameters::recommended());
     let partition = start_lossy(&mut cluster, |sender, message| {
         matches!(message, Outgoing::Peer(To::Peer(peer), ..) if peer.0 / 2 != sender.0 / 2)
     })
@@ -290,7 +290,7 @@ async fn write_that_was_sent_into_a_partition_times_out_and_is_executed_later() 
 #[ignore = "slow: CI runs it in a release build"]
 async fn liar_does_not_hide_an_outage_for_longer_than_view_changes_take() {
     // These settings shorten the worst case to 17 seconds.
-    let builder = builder(Parameters::default()).set("max_view_change_timeout", "1s");
+    let builder = builder(Parameters::recommended()).set("max_view_change_timeout", "1s");
     let mut cluster = Cluster::create(builder.set("fetch_timeout", "100ms"));
     let lies = start_lossy(&mut cluster, |sender, message| match message {
         Outgoing::Peer(.., message) => {
@@ -314,7 +314,7 @@ async fn liar_does_not_hide_an_outage_for_longer_than_view_changes_take() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn calls_that_require_no_leader_end_at_the_timeout() {
     const TIMEOUT: Duration = Duration::from_secs(20);
-    let mut cluster = Cluster::start(Parameters::default()).await;
+    let mut cluster = Cluster::start(Parameters::recommended()).await;
     let served = Served::new(cluster.client_builder(0).timeout(TIMEOUT)).await;
     served.wait_until_serving().await;
     cluster.stop_replica(1).await;
@@ -344,7 +344,8 @@ async fn calls_that_require_no_leader_end_at_the_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn long_view_change_is_no_outage() {
-    let cluster = Cluster::create(builder(Parameters::default()).set("view_change_timeout", "10s"));
+    let cluster =
+        Cluster::create(builder(Parameters::recommended()).set("view_change_timeout", "10s"));
     let processes = start_processes(&cluster, &[0, 1, 2, 3]);
     let served = Served::new(cluster.client_builder(0)).await;
     served.wait_until_serving().await;
@@ -359,7 +360,8 @@ async fn long_view_change_is_no_outage() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn slow_link_is_neither_an_outage_nor_a_stall() {
-    let cluster = Cluster::start_with(builder(Parameters::default()).controlled_network()).await;
+    let cluster =
+        Cluster::start_with(builder(Parameters::recommended()).controlled_network()).await;
     let served = Served::new(cluster.client_builder(0)).await;
     served.wait_until_serving().await;
     let mut watch = served.watch(0, true).await.expect("a watch");
@@ -391,7 +393,7 @@ fn is_page(_: ReplicaId, message: &Outgoing) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
 async fn all_health_checks_fail_while_watches_are_stalled() {
-    let mut cluster = Cluster::create_files(Parameters::default());
+    let mut cluster = Cluster::create_files(Parameters::recommended());
     let lost_pages = start_lossy(&mut cluster, is_page).await;
     let writer = Served::new(cluster.client_builder(0)).await;
     writer.wait_until_serving().await;

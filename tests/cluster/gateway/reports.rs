@@ -83,7 +83,7 @@ impl Interceptor for Faulty {
 async fn start(lie: Lie) -> (Cluster, Arc<Mutex<Faults>>) {
     let faults = Faults { lie, lies_told: 0, needs_liar: true, loses_pages: false };
     let faults = Arc::new(Mutex::new(faults));
-    let parameters = Parameters { data_bytes: QUOTA_BYTES, ..Parameters::default() };
+    let parameters = Parameters { data_bytes: QUOTA_BYTES, ..Parameters::recommended() };
     let mut cluster = Cluster::create_files(parameters);
     for replica in 0..4 {
         let faulty = Faulty { replica, faults: Arc::clone(&faults) };

@@ -5,7 +5,7 @@ use quorate_message::Parameters;
 
 #[test]
 fn first_line_of_the_log_says_whether_the_build_is_unoptimised() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let processes = start_processes(&cluster, &[0]);
     let first = until_found("the replica logs a line", || {
         let log = std::fs::read_to_string(processes.log(0)).ok()?;

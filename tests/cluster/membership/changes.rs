@@ -31,7 +31,7 @@ const ANSWERS: u64 = 200;
 #[test]
 #[ignore = "starts eleven replicas under load: use a release build"]
 fn history_is_linearizable_through_all_changes() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let mut processes = start_processes(&cluster, &[0, 1, 2]);
     processes.make_byzantine(3, BEHAVIOUR);
     processes.make_byzantine(7, BEHAVIOUR);
@@ -66,7 +66,7 @@ fn history_is_linearizable_through_all_changes() {
 #[test]
 #[ignore = "slow: CI runs it in a release build"]
 fn history_is_linearizable_through_plain_hand_overs() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let mut run = Run::start(&cluster, start_processes(&cluster, &[0, 1, 2, 3]));
     for items in 501..=505 {
         let set = format!("config set batch_items={items}");
@@ -78,7 +78,7 @@ fn history_is_linearizable_through_plain_hand_overs() {
 #[test]
 #[ignore = "each epoch waits two minutes for the missing replica"]
 fn replica_votes_after_five_missed_epochs() {
-    let (_cluster, mut processes) = cluster_of_processes(Parameters::default());
+    let (_cluster, mut processes) = cluster_of_processes(Parameters::recommended());
     wait_for_epoch(&processes, 0..4, 0);
     processes.expect(0, "put epoch 0");
     processes.kill(3);

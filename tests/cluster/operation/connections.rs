@@ -93,7 +93,7 @@ async fn operator_pages_are_served_only_under_allowed_host_names() {
 /// D2, B3: other connections are not affected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_that_sends_garbage_is_disconnected_and_counted() {
-    let mut cluster = Cluster::start(Parameters::default()).await;
+    let mut cluster = Cluster::start(Parameters::recommended()).await;
     cluster.stop_replica(3).await;
     let mut faulty = as_replica(&cluster, 3, 1).await;
     faulty.writer.write(&[Bytes::from_static(b"garbage")]).await.expect("an open connection");
@@ -113,7 +113,7 @@ async fn replica_that_sends_garbage_is_disconnected_and_counted() {
 /// faulty. It may connect again after a while.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_that_sends_bad_signature_is_disconnected_and_may_return() {
-    let mut cluster = Cluster::start(Parameters::default()).await;
+    let mut cluster = Cluster::start(Parameters::recommended()).await;
     cluster.stop_replica(3).await;
     let config = cluster.config(3);
     let by = ReplicaId(3);
@@ -144,7 +144,7 @@ async fn replica_that_sends_bad_signature_is_disconnected_and_may_return() {
 /// A client sends a message of a replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_cannot_send_messages_of_replicas() {
-    let cluster = Cluster::start(Parameters::default()).await;
+    let cluster = Cluster::start(Parameters::recommended()).await;
     let mut client = as_client(&cluster, 0, 1).await;
     // As a client's message, these bytes are invalid or mean something else.
     let query = PeerMessage::StartQuery(Nonce(7));
@@ -155,7 +155,7 @@ async fn client_cannot_send_messages_of_replicas() {
 /// X5.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn newest_connection_of_a_process_replaces_only_its_own() {
-    let cluster = Cluster::start(Parameters::default()).await;
+    let cluster = Cluster::start(Parameters::recommended()).await;
     let process = cluster.client_endpoint(0);
     let sibling = cluster.client_endpoint(0);
     let ask = async |connection: &mut Connection| {
@@ -173,13 +173,13 @@ async fn newest_connection_of_a_process_replaces_only_its_own() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_with_different_parameters_is_told_the_difference() {
-    let mut cluster = Cluster::create_files(Parameters::default());
+    let mut cluster = Cluster::create_files(Parameters::recommended());
     for id in 0..3 {
         cluster.start_replica(id).await;
     }
     let path = &cluster.layout.cluster;
     let text = std::fs::read_to_string(path).expect("the file exists");
-    let window = i64::try_from(Parameters::default().window).expect("small");
+    let window = i64::try_from(Parameters::recommended().window).expect("small");
     let mut table: toml::Table = text.parse().expect("valid TOML");
     let parameters = table.entry("parameters").or_insert(toml::Table::new().into());
     let window = toml::Value::Integer(2 * window);
@@ -207,13 +207,13 @@ async fn replica_with_different_parameters_is_told_the_difference() {
 /// One of the two refusing replicas may be faulty, and the other behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusals_of_less_than_a_quorum_are_not_final() {
-    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
+    let (cluster, mut processes) = cluster_of_processes(Parameters::recommended());
     let port = |id: u16| {
         let address = &cluster.config(0).cluster.replicas[usize::from(id)].address;
         address.parse::<SocketAddr>().expect("an address").port()
     };
     let ports = (0..4).map(|id| (port(id), processes.admin(id).port())).collect();
-    let other_cluster = Cluster::create_files_at(Parameters::default(), ports);
+    let other_cluster = Cluster::create_files_at(Parameters::recommended(), ports);
     for id in 2..4 {
         processes.kill(id);
     }
@@ -225,7 +225,7 @@ async fn refusals_of_less_than_a_quorum_are_not_final() {
 /// CM-7: the replica listens before it knows the clients on its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn unknown_key_is_refused_only_temporarily_while_replica_starts() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let (resume, paused) = mpsc::channel();
     let node = cluster.node_builder(0).interceptor(PausedStart(Mutex::new(paused)));
     let starting = tokio::spawn(node.start());
@@ -248,7 +248,7 @@ async fn unknown_key_is_refused_only_temporarily_while_replica_starts() {
 /// connections. An interrupt signal stops it regularly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_connections_are_logged_and_counted_with_cause() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     replace_in_file(&cluster.layout.replicas[1], "[log]", "[log]\nformat = \"json\"");
     let mut processes = start_processes(&cluster, &[0, 1, 2, 3]);
     processes.wait_ready(1, TEST_TIMEOUT).expect("the replica serves");
@@ -258,7 +258,7 @@ async fn refused_connections_are_logged_and_counted_with_cause() {
         .map(|id| config(0).cluster.replicas[id].address.parse().expect("an address"))
         .collect();
     let ports = (0..4u16).map(|id| (addresses[usize::from(id)].port(), processes.admin(id).port()));
-    let other_cluster = Cluster::create_files_at(Parameters::default(), ports.collect());
+    let other_cluster = Cluster::create_files_at(Parameters::recommended(), ports.collect());
     let client = other_cluster.client(0).await;
     let refused = within("the refusal", client.put(b"key", b"value")).await;
     assert!(matches!(refused, Err(Error::NotAuthorised(_))), "{refused:?}");

@@ -79,7 +79,7 @@ async fn read_to_present(ledger: &mut Ledger) -> Result<Vec<LedgerEvent>, Ledger
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_before_the_first_checkpoint_survives_failed_saves() {
-    let (cluster, mut processes) = cluster_of_processes(Parameters::default());
+    let (cluster, mut processes) = cluster_of_processes(Parameters::recommended());
     let last = write(&cluster.client(0).await, 3).await;
     let backups = cluster.layout.directory.join("backups");
     fs::create_dir(&backups).expect("a writable disk");

@@ -340,7 +340,7 @@ async fn second_process_with_the_key_of_a_replica_is_reported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_raises_an_alarm_if_a_copy_of_its_key_claims_a_lost_disk() {
     let cluster = Cluster::start(Parameters {
-        recovery_spacing: Parameters::default().recovery_spacing,
+        recovery_spacing: Parameters::recommended().recovery_spacing,
         ..frequent_checkpoints()
     })
     .await;

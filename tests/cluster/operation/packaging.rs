@@ -64,7 +64,7 @@ mod metrics {
     /// message.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn replica_exports_what_the_alerts_and_the_dashboard_name() {
-        let mut cluster = Cluster::start(Parameters::default()).await;
+        let mut cluster = Cluster::start(Parameters::recommended()).await;
         let client = cluster.client(0).await;
         client.put(b"key", b"first").await.expect("written");
         cluster.stop_replica(0).await;
@@ -85,7 +85,7 @@ mod metrics {
 
     #[test]
     fn backups_export_what_the_alerts_name() {
-        let cluster = Cluster::create_files(Parameters::default());
+        let cluster = Cluster::create_files(Parameters::recommended());
         for (command, address) in
             ["ledger follow l", "snapshot schedule s"].into_iter().zip(free_addresses())
         {
@@ -147,7 +147,7 @@ fn each_visible_command_has_a_man_page() {
 
 #[test]
 fn init_sets_the_parameters_of_a_trial() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     expect_exit(&cluster.layout, 2, "init --dir new --set window=1");
     expect_exit(&cluster.layout, 0, "init --dir new --set window=1024");
     expect_exit(&cluster.layout, 0, "config check new/config/replica-0.toml");
@@ -157,7 +157,7 @@ fn init_sets_the_parameters_of_a_trial() {
 
 #[test]
 fn init_keeps_an_existing_trial_only_on_request() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let before = fs::read(&cluster.layout.cluster).expect("a file");
     expect_exit(&cluster.layout, 7, "init --dir .");
     assert!(expect_exit(&cluster.layout, 0, "init --dir . --if-missing").starts_with("Kept"));
@@ -176,7 +176,7 @@ fn volume_receive(root: &Path, content: &str, file: &str) -> Option<i32> {
 
 #[test]
 fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let layout = &cluster.layout;
     let root = &cluster.layout.directory;
     let receive = |file: &str| volume_receive(root, "first-key", file);
@@ -222,7 +222,7 @@ fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
 
 #[test]
 fn volume_of_a_restored_cluster_takes_the_first_key_only_after_its_state() {
-    let cluster = Cluster::create_files(Parameters::default());
+    let cluster = Cluster::create_files(Parameters::recommended());
     let layout = &cluster.layout;
     let root = &cluster.layout.directory;
     start_processes(&cluster, &[0, 1, 2, 3]).expect(0, "snapshot save saved");

@@ -142,7 +142,7 @@ async fn send_requests(client: &KeyValueClient, trigger: Trigger) -> TestResult 
             client.put("large", vec![7; 1_000_000]).await?;
             // Only a request that was refused as a whole is signed again under its first number.
             // The first one always makes progress, so the reads must not fit into a single one.
-            let reads = 2 * Parameters::default().bundle_operations;
+            let reads = 2 * Parameters::recommended().bundle_operations;
             loop {
                 let read =
                     |client: KeyValueClient| async move { client.get_ordered("large").await };

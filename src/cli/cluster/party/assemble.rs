@@ -34,7 +34,7 @@ impl Assemble {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         let Assemble { files, name, new, approvals } = self;
         let parties = files.iter().map(load_party).collect::<Result<Vec<_>, _>>()?;
-        let file = assemble(&name, &parties, approvals, Parameters::default().with(&new.set))?;
+        let file = assemble(&name, &parties, approvals, Parameters::recommended().with(&new.set))?;
         let path = publish(&new.dir, &file)?;
         let terms = Terms::new(file);
         globals.output().print(&format!("{terms}\n{}", describe_published(&path)), &terms)

@@ -110,7 +110,7 @@ impl Terms {
     }
 
     fn write_parameters(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let changed = Vec::from_iter(Parameters::default().diff(self.file.parameters));
+        let changed = Vec::from_iter(Parameters::recommended().diff(self.file.parameters));
         if changed.is_empty() {
             return writeln!(out, "\nAll parameters have their defaults.");
         }

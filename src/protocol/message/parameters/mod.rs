@@ -43,6 +43,23 @@ macro_rules! parameters {
     };
 }
 
+impl Parameters {
+    /// The parameters that a new cluster gets.
+    ///
+    /// [`Parameters::default`] is what a cluster file means if it omits a parameter. Those values
+    /// can never change, because the cluster's id covers them, so better values go here.
+    pub fn recommended() -> Parameters {
+        Parameters {
+            // A process completes at most this many operations in a round trip, which limits a
+            // distant gateway. Each may get two replies, and a process's outbox holds 4,096.
+            client_window: 2_048,
+            // The results of a whole window must fit beside two of the largest (CL-8).
+            client_kept_bytes: 6 << 20,
+            ..Parameters::default()
+        }
+    }
+}
+
 impl Parameter {
     /// The parameters that later protocol versions have added. Each is stored in its own reserved
     /// slot of `AddedParameters`, so that all releases encode the parameters alike (EP-21).

@@ -235,7 +235,7 @@ fn put_on_slow_links(plan: &mut Plan, mbits: u64) {
 }
 
 pub(super) fn use_defaults_without_faults(plan: &mut Plan) {
-    plan.parameters = Parameters::default();
+    plan.parameters = Parameters::recommended();
     plan.settings = ReplicaSettings::default();
     plan.limits = QueueLimits::DEFAULT;
     plan.retry_interval = quorate_session::ClientSettings::default().retry_interval;

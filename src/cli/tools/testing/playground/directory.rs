@@ -140,7 +140,7 @@ fn parameters() -> Parameters {
         window: 32,
         // The same disk can be wiped again immediately, although this doubles each time (EP-6).
         recovery_spacing: Span::milliseconds(10),
-        ..Parameters::default()
+        ..Parameters::recommended()
     }
 }
 
