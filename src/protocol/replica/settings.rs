@@ -73,7 +73,7 @@ pub struct ReplicaSettings {
     /// After a restart, the replica executes all batches since the last saved state again. A lower
     /// value makes the restart faster, but the replica writes more to disk.
     pub replay_bytes: u64,
-    /// If agreement usually takes at least this long, the replica sends tentative replies: results
+    /// If agreement always takes at least this long, the replica sends tentative replies: results
     /// of batches that it has executed speculatively, before they are decided (TE-5).
     pub tentative_threshold: Span,
 }

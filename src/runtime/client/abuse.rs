@@ -219,6 +219,12 @@ mod tests {
         assert_eq!(first_flood(&[(60, &[900, 0, 500, 0])]), None, "two replicas are asked");
     }
 
+    /// Each replica decides alone whether to send tentative replies, which double its traffic (TE-5).
+    #[test]
+    fn tentative_replies_of_a_single_replica_are_no_flood() {
+        assert_eq!(first_flood(&[(60, &[1_800, 900, 900, 0])]), None);
+    }
+
     #[test]
     fn backlog_of_a_paused_replica_is_no_flood() {
         assert_eq!(first_flood(&[(10, &[20, 20, 20, 0]), (1, &[0, 0, 0, 200])]), None);

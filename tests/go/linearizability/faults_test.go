@@ -56,7 +56,7 @@ var otherFaults = []fault{
 
 // Starts a cluster and its load.
 func startNemesis(t *testing.T, byzantine map[servers.Node]string) nemesis {
-	// On loopback, replicas would hardly send tentative replies. They still send none while they are busy.
+	// On loopback, replicas would hardly send tentative replies.
 	cluster := servers.StartCluster(t, servers.Options{
 		Gateways: gateways, Byzantine: byzantine, Settings: map[string]string{"tentative_threshold": "0s"},
 	})

@@ -89,17 +89,19 @@ fn new_view_begins_with_a_new_speculative_state() {
     assert_eq!(Vec::from_iter(replies.iter().map(|reply| reply.view.0)), [1, 1]);
 }
 
-/// TE-5
+/// TE-5: agreement is mostly slow here, as under load, but distance would never allow a fast batch.
 #[test]
-fn replica_executes_only_once_while_agreement_is_fast() {
+fn replica_executes_only_once_while_any_recent_agreement_was_fast() {
     let mut solo = with_threshold(Span::milliseconds(10));
-    let mut agree = |seq, taking| {
-        let batch = solo.batch(seq);
-        let out = commit(&mut solo, 0, seq, &batch);
-        solo.pass(Span::milliseconds(taking));
-        solo.decide(0, seq, &batch);
+    let is_answered_early = |seq: &u64| {
+        let batch = solo.batch(*seq);
+        let out = commit(&mut solo, 0, *seq, &batch);
+        solo.pass(Span::milliseconds(if *seq == 5 { 1 } else { 20 }));
+        solo.decide(0, *seq, &batch);
+        if seq.is_multiple_of(parameters().checkpoint_interval) {
+            solo.stabilise(*seq);
+        }
         !tentative(&out).is_empty()
     };
-    let sent = [agree(2, 1), agree(3, 20), agree(4, 20), agree(5, 20)];
-    assert_eq!(sent, [false, false, false, true]);
+    assert_eq!(Vec::from_iter((2..40).filter(is_answered_early)), [3, 4, 5, 38, 39]);
 }

@@ -78,8 +78,8 @@ impl Replica {
         self.watchdog.on_progress(now);
         self.watchdog.on_work(executed.work, now);
         self.agreed_timers.on_work(executed.work, now);
-        let agreement_time = self.watchdog.timeouts().agreement_time();
-        self.tentative.on_executed(seq, executed.work, agreement_time, &self.core);
+        let least_time = self.watchdog.timeouts().least_agreement_time();
+        self.tentative.on_executed(seq, executed.work, least_time, &self.core);
         self.due.proposal = true;
         self.update_empty_batch_timer();
 

@@ -32,13 +32,9 @@ use std::collections::BTreeMap;
 use std::{fmt, mem};
 
 /// A replica sends tentative replies (results of batches that are not decided yet) only while
-/// executing batches takes less than `1 / BUSY_FRACTION` of its time. The reason is that these
-/// replies require executing each batch a second time, on a copy of the state (TE-5).
-///
-/// This limit also keeps tentative replies below about 2,000 per second. That matters if only one
-/// replica sends them, because a client might mistake a higher rate from a single replica for a
-/// flood (LI-7).
-const BUSY_FRACTION: u64 = 64;
+/// executing batches takes less than `1 / BUSY_FRACTION` of its time. These replies require
+/// executing each batch a second time, on a copy of the state, and both must fit one core (TE-5).
+const BUSY_FRACTION: u64 = 2;
 
 /// The period over which the execution load is averaged for the limit of `BUSY_FRACTION`.
 const RESERVE: Span = Span::seconds(1);
@@ -108,7 +104,7 @@ pub struct SpeculationOutcome {
 
 impl fmt::Debug for SpeculationOutcome {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "ShadowOutcome({:?})", self.speculative.executor.executed())
+        write!(out, "SpeculationOutcome({:?})", self.speculative.executor.executed())
     }
 }
 
@@ -125,8 +121,8 @@ enum Speculation {
 }
 
 /// Sends clients early replies from the speculative state. Also measures whether early replies are
-/// worth their cost, which they are only if agreement is slow and this replica is nearly idle
-/// (TE-5).
+/// worth their cost, which they are only if the replicas are far apart and this one has CPU time
+/// to spare (TE-5).
 #[derive(Default)]
 pub(crate) struct Tentative {
     speculation: Speculation,
@@ -160,9 +156,12 @@ impl Tentative {
 }
 
 impl Tentative {
-    /// Notes a batch that the real state has executed.
-    pub(crate) fn on_executed(&mut self, seq: Seq, work: Work, agreement_time: Span, core: &Core) {
-        self.is_distant = agreement_time >= core.settings.tentative_threshold;
+    /// Notes a batch that the real state has executed, and the least time that agreement on any
+    /// recent batch has taken.
+    pub(crate) fn on_executed(&mut self, seq: Seq, work: Work, least_time: Span, core: &Core) {
+        // Load makes agreement slow, too, and then executing twice would only add to the load. But
+        // load lets a batch through quickly now and then, which distance never does.
+        self.is_distant = least_time >= core.settings.tentative_threshold;
         self.count_batch(seq, work, core.now);
     }
 
@@ -286,6 +285,25 @@ mod invariants {
                     2 * inspection.scale.window + 1,
                 );
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// TE-5
+    #[test]
+    fn distant_replica_speculates_while_it_has_time_to_execute_twice() {
+        for (busy_percent, is_worthwhile) in [(45, true), (55, false)] {
+            let mut tentative = Tentative { is_distant: true, ..Tentative::default() };
+            let mut now = Instant(0);
+            for _ in 0..200 {
+                now = now.plus(Span::milliseconds(100));
+                tentative.count(Work::of_time(Span::milliseconds(busy_percent)), now);
+            }
+            assert_eq!(tentative.is_worthwhile(now), is_worthwhile, "at {busy_percent} %");
         }
     }
 }

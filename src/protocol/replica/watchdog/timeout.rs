@@ -135,6 +135,11 @@ impl Timeouts {
         self.agreement_time
     }
 
+    /// The shortest of those times, or 0 without samples.
+    pub(crate) fn least_agreement_time(&self) -> Span {
+        self.agreement.0.iter().copied().min().unwrap_or_default()
+    }
+
     /// How long this replica waits for other backups to check the client signatures in a batch,
     /// before it checks them itself (OP-2).
     ///
