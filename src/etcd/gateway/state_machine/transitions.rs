@@ -39,6 +39,8 @@ transitions! {
         FeedIsInterrupted,
         UnusedFeedEnds,
         FeedResubscribes,
+        FeedIsWidened,
+        FeedIsNarrowed,
         FeedIsForbidden,
         FeedHasNoPrefix,
         // mirror

@@ -1,7 +1,7 @@
 //! The latest changes of one range of keys, and how far each subscriber has seen them.
 
 use super::previous::PreviousValues;
-use super::subscribers::{Position, Subscriber, SubscriberId, Subscribers};
+use super::subscribers::{Position, Subscriber, SubscriberId, Subscribers, prefix_length};
 use crate::api::mvccpb::{self, event::EventType};
 use crate::convert::{key_value, signed};
 use crate::state_machine::transitions::Transition;
@@ -10,12 +10,16 @@ use prost::Message;
 use quorate_kv::Event;
 use quorate_state::KeyRange;
 use std::collections::VecDeque;
-use std::mem::take;
+use std::mem::{replace, take};
 use std::ops;
 
 /// Memory of a change besides its keys and values: its slot in the queue, and up to eight
 /// allocations.
 const CHANGE_OVERHEAD: usize = 640;
+
+/// After this many widenings, the next one goes to all readable keys. Each widening delays all events
+/// by up to a round trip, and a caller could otherwise force one for each byte of a watched key.
+const MAX_WIDENINGS: usize = 8;
 
 /// A change of a key.
 #[derive(Clone, Debug)]
@@ -70,11 +74,19 @@ pub(crate) enum Missing {
 }
 
 pub(crate) struct Feed {
+    /// The keys that the gateway was found to have the right to read. They include `keys`.
+    readable: KeyRange,
+    /// The keys that the feed follows.
     keys: KeyRange,
     limits: Limits,
-    /// The feed has all changes after this revision, up to `through`.
+    /// The feed has all changes after this revision, up to `through`, except as `widened` says.
     after: u64,
     through: u64,
+    /// The keys before the latest widening, and the revision that the feed had reached then. Of any
+    /// other keys, it has only the later changes.
+    widened: Option<(KeyRange, u64)>,
+    /// How often the feed was widened since it was last narrowed.
+    widenings: usize,
     changes: VecDeque<Change>,
     bytes: usize,
     /// The oldest revision and its memory, cached so that `evict` need not add it up each time.
@@ -85,12 +97,15 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    pub(super) fn new(keys: KeyRange, after: u64, limits: Limits) -> Feed {
+    pub(super) fn new(readable: KeyRange, keys: KeyRange, after: u64, limits: Limits) -> Feed {
         Feed {
+            readable,
             keys,
             limits,
             after,
             through: after,
+            widened: None,
+            widenings: 0,
             changes: VecDeque::new(),
             bytes: 0,
             oldest: (0, 0),
@@ -111,6 +126,54 @@ impl Feed {
 
     pub(crate) fn is_forbidden(&self) -> bool {
         self.is_forbidden
+    }
+
+    /// Whether the feed follows these keys, or could be widened to do so.
+    pub(crate) fn may_follow(&self, keys: &KeyRange) -> bool {
+        !self.is_forbidden && self.readable.covers(keys)
+    }
+
+    /// Also follows these keys from now on. The feed's watch in the cluster must then start again.
+    pub(super) fn widen(&mut self, keys: &KeyRange) {
+        self.after = self.complete_after(&self.keys);
+        let wanted = if self.widenings < MAX_WIDENINGS { keys } else { &self.readable };
+        let wider = self.enclosing(wanted, &self.keys);
+        self.widenings += 1;
+        self.widened = Some((replace(&mut self.keys, wider), self.through));
+    }
+
+    /// Follows only the keys that the subscribers need. Returns whether those are fewer than
+    /// before, in which case the feed's watch in the cluster must start again.
+    pub(super) fn narrow(&mut self) -> bool {
+        let wanted = Vec::from_iter(self.subscribers.all().map(|wanting| wanting.keys.clone()));
+        let needed = wanted.into_iter().reduce(|one, other| self.enclosing(&one, &other));
+        let narrower = needed.filter(|needed| *needed != self.keys && self.keys.covers(needed));
+        let Some(narrower) = narrower else { return false };
+        self.keys = narrower;
+        self.widenings = 0;
+        true
+    }
+
+    /// A range that covers two readable ones. We take their common prefix, and not only the keys
+    /// between them, because ascending keys would otherwise widen the feed once each.
+    fn enclosing(&self, one: &KeyRange, other: &KeyRange) -> KeyRange {
+        if one.covers(other) {
+            return one.clone();
+        }
+        let from = (&one.from).min(&other.from).clone();
+        let until = one.until.clone().zip(other.until.clone()).map(|(one, other)| one.max(other));
+        let both = KeyRange { from, until };
+        let prefix = KeyRange::prefix(&both.from[..prefix_length(&both).min(both.from.len())]);
+        if self.readable.covers(&prefix) { prefix } else { self.readable.clone() }
+    }
+
+    /// The revision after which the feed has all changes of these keys.
+    fn complete_after(&self, keys: &KeyRange) -> u64 {
+        assert!(self.keys.covers(keys), "the feed follows the keys that it is asked about");
+        match &self.widened {
+            Some((before, through)) if !before.covers(keys) => self.after.max(*through),
+            _ => self.after,
+        }
     }
 
     /// The watch in the cluster that continues the changes.
@@ -176,7 +239,7 @@ impl Feed {
             }
             Transition::FeedEvictsARevision.note();
             self.changes.drain(..count);
-            self.after = revision;
+            self.after = self.after.max(revision);
             self.bytes -= self.oldest.1;
         }
     }
@@ -191,7 +254,7 @@ impl Feed {
         if self.is_forbidden {
             return Err(Missing::Forbidden);
         }
-        if span.0.revision <= self.after {
+        if span.0.revision <= self.complete_after(keys) {
             return Err(Missing::Old);
         }
         let mut changes = Vec::new();
@@ -291,7 +354,22 @@ mod tests {
     const MAX_FEED_BYTES: usize = Limits::DEFAULT.feed_bytes;
 
     fn feed() -> Feed {
-        Feed::new(KeyRange::all(), 0, Limits::DEFAULT)
+        Feed::new(KeyRange::all(), KeyRange::all(), 0, Limits::DEFAULT)
+    }
+
+    #[test]
+    fn caller_cannot_restart_a_feed_for_each_byte_of_a_key() {
+        let key = [b'k'; 1_000];
+        let mut feed = Feed::new(KeyRange::all(), KeyRange::single(key), 0, Limits::DEFAULT);
+        let mut restarts = 0;
+        for length in (0..key.len()).rev() {
+            let other = KeyRange::single([&key[..length], b"a"].concat());
+            if !feed.keys().covers(&other) {
+                feed.widen(&other);
+                restarts += 1;
+            }
+        }
+        assert_eq!(restarts, MAX_WIDENINGS + 1);
     }
 
     fn change(revision: u64, key: &str) -> Change {

@@ -3,6 +3,11 @@
 //! A feed has one watch in the cluster, whatever the number of clients. A watch of a client
 //! remembers only the next revision that it needs. So a slow client costs no memory: if the feed
 //! does not have that revision any more, the changes come from the history of the store.
+//!
+//! The replicas send a feed every change of its keys, so it follows only those that are in use. It
+//! begins with the keys of its first user, and is *widened* to the prefix that they share with the
+//! keys of each further one. It lacks the earlier changes of the added keys, which therefore come
+//! from the history, too.
 
 mod feed;
 mod previous;
@@ -34,6 +39,10 @@ const FIRST_UPDATE: Span = Span::milliseconds(10);
 /// Minimum lifetime of a feed, so that short watches share it.
 const MIN_LIFETIME: Span = Span::seconds(2);
 
+/// Time after a change of a feed's keys before it drops those that are no longer used. Each change
+/// delays its events by a round trip, so keys that are used now and then should stay.
+const NARROWING_DELAY: Span = Span::seconds(60);
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct FeedId(u64);
 
@@ -41,7 +50,7 @@ pub(super) struct FeedId(u64);
 enum Stage {
     Following,
     /// The feed has restarted its watch in the cluster. A restart loses what has arrived of the
-    /// next revision, so the feed does not restart for other previous values before a reply.
+    /// next revision, so before a reply, the feed restarts only to be widened.
     Resubscribed,
     /// Its next changes were compacted. It waits for a check, to go on from the latest revision.
     Overtaken,
@@ -52,10 +61,11 @@ enum Stage {
 struct Running {
     feed: Feed,
     stage: Stage,
+    /// When the feed began to follow its current keys.
     since: Instant,
 }
 
-/// The feeds in use. Usually there is one, of all keys.
+/// The feeds in use. There is about one for each right of the gateway that is being used.
 #[derive(Default)]
 pub(super) struct Feeds {
     running: BTreeMap<FeedId, Running>,
@@ -74,8 +84,8 @@ impl Feeds {
         &mut self.running.get_mut(&id).expect("a feed runs while it is used").feed
     }
 
-    /// A feed with the changes of these keys. If there is none, begins to start one after a revision,
-    /// and later tells the actor how that has ended.
+    /// A feed that follows these keys, which may have been widened for them. If there is none, begins
+    /// to start one after a revision, and later tells the actor how that has ended.
     pub(super) fn find_or_start(
         &mut self,
         keys: &KeyRange,
@@ -84,7 +94,9 @@ impl Feeds {
         context: &mut Context,
     ) -> Option<FeedId> {
         let found = self.find(keys);
-        if found.is_none() {
+        if let Some(id) = found {
+            self.widen(id, keys, context);
+        } else {
             let id = FeedId(context.new_number());
             let search = Search::new(actor, keys.clone(), after);
             context.ask(Actor::Search(id), search.question());
@@ -94,8 +106,26 @@ impl Feeds {
     }
 
     fn find(&self, keys: &KeyRange) -> Option<FeedId> {
-        let is_usable = |feed: &Feed| feed.keys().covers(keys) && !feed.is_forbidden();
-        self.running.iter().find(|(_, running)| is_usable(&running.feed)).map(|(id, _)| *id)
+        self.running.iter().find(|(_, running)| running.feed.may_follow(keys)).map(|(id, _)| *id)
+    }
+
+    /// Makes a feed follow these keys, unless it does so already. It [must be allowed
+    /// to](Feed::may_follow).
+    pub(super) fn widen(&mut self, id: FeedId, keys: &KeyRange, context: &mut Context) {
+        let Running { feed, stage, since } = self.running.get_mut(&id).expect("it is used");
+        if feed.keys().covers(keys) {
+            return;
+        }
+        Transition::FeedIsWidened.note();
+        feed.widen(keys);
+        *since = context.now;
+
+        // The new question replaces the old one, whose next reply would lack the added keys. In the
+        // other stages, no question is open.
+        if matches!(stage, Stage::Following | Stage::Resubscribed) {
+            *stage = Stage::Resubscribed;
+            context.ask(Actor::Feed(id), Question::Watch(feed.topic()));
+        }
     }
 
     pub(super) fn on_search_event(&mut self, id: FeedId, event: Event, context: &mut Context) {
@@ -109,7 +139,8 @@ impl Feeds {
             Some(Ok(readable)) => {
                 // Another search may have ended first.
                 if self.find(&search.keys).is_none() {
-                    self.start(id, Feed::new(readable, search.after, context.limits), context);
+                    let feed = Feed::new(readable, search.keys, search.after, context.limits);
+                    self.start(id, feed, context);
                 }
                 context.tell(search.actor, Event::FeedFound);
             }
@@ -165,14 +196,23 @@ impl Feeds {
     fn on_timer(&mut self, id: FeedId, context: &mut Context) {
         let actor = Actor::Feed(id);
         let Running { feed, stage, since } = self.running.get_mut(&id).expect("it has a timer");
-        let is_used = feed.has_subscribers() || self.mirrored == Some(id);
+        let is_mirrored = self.mirrored == Some(id);
+        let is_used = feed.has_subscribers() || is_mirrored;
         if !is_used && context.now.since(*since) >= MIN_LIFETIME {
             Transition::UnusedFeedEnds.note();
             context.outputs.push_back(Output::Free(Box::new(self.running.remove(&id))));
             return context.end(actor);
         }
         context.set_timer(actor, UPDATE_INTERVAL);
+        // The mirror may hold any key of its feed.
+        let may_narrow = !is_mirrored && context.now.since(*since) >= NARROWING_DELAY;
         let must_ask = match stage {
+            Stage::Following if may_narrow && feed.narrow() => {
+                Transition::FeedIsNarrowed.note();
+                *since = context.now;
+                feed.update_previous();
+                true
+            }
             Stage::Following => feed.update_previous(),
             Stage::Interrupted => true,
             Stage::Resubscribed | Stage::Overtaken => false,

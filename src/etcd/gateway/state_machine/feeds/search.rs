@@ -1,4 +1,5 @@
-//! Finds the keys for a new feed: the shortest prefix of the wanted ones that the gateway may read.
+//! Finds how far a new feed can be widened: to the shortest prefix of the wanted keys that the
+//! gateway may read.
 //!
 //! So there is about one feed for each of its rights. More would be expensive, because each feed
 //! receives messages for each revision.

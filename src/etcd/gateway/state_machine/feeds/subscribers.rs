@@ -57,7 +57,7 @@ pub(super) struct Subscribers {
 }
 
 /// The length of the longest prefix that all keys of a range share.
-fn prefix_length(keys: &KeyRange) -> usize {
+pub(super) fn prefix_length(keys: &KeyRange) -> usize {
     if keys.is_single() {
         return WHOLE_KEY;
     }

@@ -77,12 +77,13 @@ impl Active {
         &mut self,
         range: &Range,
         latest: u64,
-        feeds: &Feeds,
+        feeds: &mut Feeds,
         context: &mut Context,
     ) -> Option<Excerpt> {
-        if !feeds.get(self.feed).keys().covers(&range.keys) {
+        if !feeds.get(self.feed).may_follow(&range.keys) {
             return None;
         }
+        feeds.widen(self.feed, &range.keys, context);
         self.last_read = context.now;
         self.bytes_at_last_read = self.segments.bytes();
         self.unread_bytes = 0;

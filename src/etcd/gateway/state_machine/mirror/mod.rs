@@ -44,8 +44,8 @@
 //!
 //! The first miss starts the mirror. From then on, the pages of a list enter it as they pass, if
 //! they have all items with their values. After other misses, it reads one page ahead. The
-//! mirror has one feed, so a gateway that may read several separate ranges mirrors the one that was
-//! read first.
+//! mirror has one feed, which each read widens to its keys. So a gateway that may read several
+//! separate ranges mirrors the one that was read first.
 //!
 //! [`Checks::request`]: super::checks::Checks::request
 //! [`ReplicaResponses`]: quorate_session::outcome::ReplicaResponses

@@ -35,6 +35,7 @@ impl World {
             World::compaction_ends_only_older_watches,
             World::feed_is_overtaken_before_an_outage,
             World::previous_values_follow_the_watches,
+            World::only_used_keys_are_followed,
             World::requests_do_not_starve_changes,
             World::slow_applications_hold_up_nothing,
             World::frozen_feed_is_a_stall,
@@ -89,14 +90,13 @@ impl World {
         require!(self.calls_with_answers().contains(&read), "a read outlasts the timeout");
     }
 
-    /// With limited rights, the mirror may have settled on other keys.
-    fn can_mirror_all_keys(&self) -> bool {
-        let past = self.cluster.since(Mark::default());
-        self.limits.mirror_bytes == LARGE && past.iter().all(|then| then.may_read(&KeyRange::all()))
+    pub(super) fn has_always_had_all_rights(&self) -> bool {
+        self.cluster.since(Mark::default()).iter().all(|then| then.may_read(&KeyRange::all()))
     }
 
     fn mirror_answers_what_was_read_before(&mut self, random: &mut Random) {
-        if self.can_mirror_all_keys() {
+        // With limited rights, the mirror may have settled on other keys.
+        if self.limits.mirror_bytes == LARGE && self.has_always_had_all_rights() {
             self.require_hits(random);
         }
     }
@@ -252,6 +252,37 @@ impl World {
             self.rest(random);
             let is_fetched = self.topics().any(|topic| !topic.previous.is_empty());
             require!(is_fetched == is_wanted, "previous values are fetched: {is_fetched}");
+        }
+    }
+
+    /// The other watches begin while changes of their keys are on their way, or already past.
+    fn only_used_keys_are_followed(&mut self, random: &mut Random) {
+        for call in self.calls(|_| true) {
+            self.hang_up(call);
+        }
+        self.rest_with_all_rights(random);
+        self.open_watch(|_| {});
+        self.run(Span::seconds(80), Frozen::Nobody, random);
+        // A feed that has restarted its watch is not narrowed before its next reply.
+        self.apply(vec![Action::put("c", "causes a reply")]);
+        self.rest(random);
+        let follows = |world: &World, keys: &KeyRange| {
+            let has_no_others = world.topics().all(|topic| keys.covers(&topic.keys));
+            require!(has_no_others, "the gateway follows more than {keys:?}");
+        };
+        follows(self, &KeyRange::single("a/1"));
+        for (key, prefix) in [("a/2", "a/"), ("c", "")] {
+            self.apply(vec![Action::put(key, "earlier")]);
+            let start = random.one_of(&[0, self.cluster.now().latest]);
+            self.run(Span::ZERO, random.one_of(&[Frozen::Nobody, Frozen::Cluster]), random);
+            self.open_watch(|request| {
+                request.key = key.into();
+                request.range_end.clear();
+                request.start_revision = signed(start);
+            });
+            self.write(random);
+            self.rest(random);
+            follows(self, &KeyRange::prefix(prefix));
         }
     }
 

@@ -69,6 +69,8 @@ impl World {
         );
         let feeds = self.topics().filter(|topic| topic.keys == KeyRange::all()).count();
         require!(feeds <= 1, "the watches do not share one feed");
+        let feeds = self.topics().filter(|topic| topic.follows_revisions).count();
+        require!(feeds <= 1 || !self.has_always_had_all_rights(), "one right has {feeds} feeds");
     }
 
     pub(super) fn on_continue(&mut self, ticket: Ticket) {
