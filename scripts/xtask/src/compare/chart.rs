@@ -71,9 +71,9 @@ pub fn draw(results_of: impl Fn(Section) -> Result<Results>) -> Result<String> {
         }
     }
     chart.y += 12.0;
-    for machine in machines {
+    for note in machines.into_iter().chain(["The scale is logarithmic.".into()]) {
         chart.y += 16.0;
-        chart.text(MARGIN, "note small", &format!("{machine} The scale is logarithmic."));
+        chart.text(MARGIN, "note small", &note);
     }
     let height = chart.y + MARGIN;
     Ok(format!(

@@ -46,7 +46,9 @@ impl Deployment {
             }
             System::Etcd => etcd::start(&mut new, tools)?,
             System::Native => quorate::start_for_bench(&mut new, tools, case)?,
-            System::Gateway(_) => quorate::start_with_gateway(&mut new, tools, case, "")?,
+            System::Gateway(_) | System::PrimaryIn(_) => {
+                quorate::start_with_gateway(&mut new, tools, case, "")?
+            }
             System::ColdGateway => {
                 quorate::start_with_gateway(&mut new, tools, case, "--mirror 0")?
             }
@@ -82,9 +84,7 @@ impl Deployment {
             let port = match self.system {
                 System::Peer(_) => peers::ready_port(self.links),
                 System::Etcd => etcd::leader_port(self.links),
-                System::Gateway(_) | System::ColdGateway | System::Native => {
-                    quorate::ready_port(self)
-                }
+                _ => quorate::ready_port(self),
             };
             match port {
                 Some(port) => return Ok(port),

@@ -3,7 +3,7 @@
 
 use super::Options;
 use super::deployment::Deployment;
-use super::network::{Links, Ports, Service};
+use super::network::{Links, Network, Ports, Service};
 use super::peers::{self, Tuning};
 use super::quorate;
 use super::results::Results;
@@ -178,9 +178,12 @@ impl Comparison {
     }
 
     fn start(&mut self, case: Case, system: System, tuning: Option<&Tuning>) -> Result<Deployment> {
-        let first_port = self.ports.next_block()?;
-        let links =
-            Links { network: case.network, extra_delay_us: self.extra_delay_us, first_port };
+        let links = Links {
+            network: case.network,
+            extra_delay_us: self.extra_delay_us,
+            first_port: self.ports.next_block()?,
+            first_region: system.first_region(),
+        };
         Deployment::start(&self.tools, system, tuning, case, links, self.directory_of(case, system))
     }
 
@@ -211,7 +214,9 @@ impl Comparison {
             None => self.start(case, system, contender.tuning.as_ref())?,
         };
         let mut sample = self.run(case, &mut deployment, self.duration_of(case), round == 0)?;
-        sample["primary"] = quorate::primary(&deployment).into();
+        if case.network == Network::Regions {
+            quorate::require_first_primary(&deployment)?;
+        }
         sample["tuning"] = contender.tuning.as_ref().map(Tuning::describe).into();
         sample["busiest_cpu_us_per_operation"] = busiest_node(&sample, system).into();
         if system.is_new_in_each_round() {

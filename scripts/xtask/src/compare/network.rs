@@ -4,14 +4,14 @@ use crate::Result;
 use serde_json::{Map, Value, json};
 use std::net::TcpListener;
 
-/// Node N of every system is in region N. The application and its gateway are in the first one.
+/// Each node of a system is in the region after that of the previous node.
 pub const REGIONS: [&str; 4] = ["Virginia", "Oregon", "Ireland", "Frankfurt"];
 
 /// Typical round trips between cloud data centres in [`REGIONS`], in milliseconds.
 pub const REGION_ROUND_TRIPS: [[u32; 4]; 4] =
     [[1, 64, 68, 90], [64, 1, 120, 142], [68, 120, 1, 22], [90, 142, 22, 1]];
 
-/// The application is in the same region as this node.
+/// The region of the application and its gateway.
 const APPLICATION: u16 = 0;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -90,6 +90,8 @@ pub struct Links {
     /// Added to every link, in each direction.
     pub extra_delay_us: u32,
     pub first_port: u16,
+    /// The region of node 0.
+    pub first_region: u16,
 }
 
 impl Links {
@@ -116,8 +118,11 @@ impl Links {
     }
 
     fn route(self, service: Service, node: u16, pids: &[u32]) -> Value {
-        let delay = |from| self.network.round_trip_ms(from, node) * 500 + self.extra_delay_us;
+        let region_of = |node| (self.first_region + node) % REGIONS.len() as u16;
+        let delay =
+            |from| self.network.round_trip_ms(from, region_of(node)) * 500 + self.extra_delay_us;
         let exceptions: Map<_, _> = (0..)
+            .map(region_of)
             .zip(pids)
             .filter(|&(from, _)| service != Service::Clients && delay(from) != delay(APPLICATION))
             .map(|(from, pid)| (pid.to_string(), delay(from).into()))

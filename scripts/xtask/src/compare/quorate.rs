@@ -1,8 +1,8 @@
 //! Quorate's replicas and gateway, with default settings except the size of the history. One
-//! row also shortens the timeouts.
+//! row also shortens the timeouts, and the primary does not move between regions.
 
 use super::deployment::Deployment;
-use super::network::{Links, Service};
+use super::network::{Links, Network, Service};
 use super::rows::{Case, Failure, System};
 use super::tools::Tools;
 use crate::cluster::Cluster;
@@ -60,6 +60,9 @@ fn start_replicas(
     }
     for id in 0..replicas {
         let file = cluster.config_file(&format!("replica-{id}"));
+        if case.network == Network::Regions {
+            set(&file, "term", "1h")?;
+        }
         let listen = format!("listen = \"127.0.0.1:{}\"\n", links.own_port(Service::Peers, id));
         fs::write(&file, listen + &fs::read_to_string(&file)?)?;
         deployment.servers.push(cluster.start(id, "")?);
@@ -89,7 +92,12 @@ pub fn ready_port(deployment: &Deployment) -> Option<u16> {
     is_ready.then_some(port)
 }
 
-pub fn primary(deployment: &Deployment) -> Option<u16> {
-    let cluster = deployment.cluster.as_ref()?;
-    (0..deployment.system.nodes()).find(|&id| cluster.metric(id, "is_primary") == Some(1))
+/// Across regions, the figures depend on where the primary is.
+pub fn require_first_primary(deployment: &Deployment) -> Result {
+    match &deployment.cluster {
+        Some(cluster) if cluster.metric(0, "is_primary") != Some(1) => {
+            Err("the primary has changed during the measurement".into())
+        }
+        _ => Ok(()),
+    }
 }

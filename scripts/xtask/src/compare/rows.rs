@@ -1,10 +1,12 @@
 //! What is measured: the sections of the results, and their rows.
 
-use super::network::Network;
+use super::network::{Network, REGIONS};
 use super::peers::Peer;
 use super::slow_links::Experiment;
 use crate::Result;
 use crate::cluster::REPLICAS;
+
+const DISTANT_WRITERS: [u32; 3] = [1, 64, 1024];
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Section {
@@ -16,10 +18,11 @@ pub enum Section {
     Native,
     Scaling,
     Regions,
+    Rotation,
 }
 
 impl Section {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::SmartBft,
         Self::SmartBftDelayed,
         Self::CometBft,
@@ -28,6 +31,7 @@ impl Section {
         Self::Native,
         Self::Scaling,
         Self::Regions,
+        Self::Rotation,
     ];
 
     pub fn name(self) -> &'static str {
@@ -40,6 +44,7 @@ impl Section {
             Self::Native => "native",
             Self::Scaling => "scaling",
             Self::Regions => "regions",
+            Self::Rotation => "regions-rotation",
         }
     }
 
@@ -53,6 +58,7 @@ impl Section {
             Self::Native => "The native client",
             Self::Scaling => "More replicas",
             Self::Regions => "Four regions",
+            Self::Rotation => "Four regions, with the primary in each",
         }
     }
 
@@ -75,7 +81,7 @@ impl Section {
     fn network(self) -> Network {
         match self {
             Self::SmartBftDelayed => Network::Delayed,
-            Self::Regions => Network::Regions,
+            Self::Regions | Self::Rotation => Network::Regions,
             _ => Network::Loopback,
         }
     }
@@ -121,7 +127,12 @@ impl Section {
                 })
                 .concat()
                 .concat(),
-            Self::Regions => [gateway(PUT, &[1, 64]), gateway(GET, &[1, 64])].concat(),
+            Self::Regions => [gateway(PUT, &DISTANT_WRITERS), gateway(GET, &[1, 64])].concat(),
+            Self::Rotation => {
+                let others = (1..REGIONS.len() as u16).map(System::PrimaryIn);
+                let systems = std::iter::once(System::Gateway(REPLICAS)).chain(others);
+                systems.flat_map(|system| rows(system, PUT, &DISTANT_WRITERS)).collect()
+            }
         }
     }
 }
@@ -132,6 +143,8 @@ pub enum System {
     Gateway(u16),
     /// The gateway with its mirror turned off.
     ColdGateway,
+    /// The gateway, with the primary in this region instead of the application's.
+    PrimaryIn(u16),
     /// Quorate's own client.
     Native,
     Peer(Peer),
@@ -150,6 +163,7 @@ impl System {
         match self {
             Self::Gateway(replicas) => format!("gateway-{replicas}"),
             Self::ColdGateway => "cold-gateway".into(),
+            Self::PrimaryIn(region) => format!("primary-in-{region}"),
             Self::Native => "native".into(),
             Self::Peer(peer) => peer.name().into(),
             Self::Etcd => "etcd".into(),
@@ -158,7 +172,7 @@ impl System {
 
     pub fn product(self) -> &'static str {
         match self {
-            Self::Gateway(_) | Self::ColdGateway | Self::Native => "Quorate",
+            Self::Gateway(_) | Self::ColdGateway | Self::PrimaryIn(_) | Self::Native => "Quorate",
             Self::Peer(peer) => peer.product(),
             Self::Etcd => "etcd",
         }
@@ -168,9 +182,14 @@ impl System {
     pub fn nodes(self) -> u16 {
         match self {
             Self::Gateway(replicas) => replicas,
-            Self::ColdGateway | Self::Native | Self::Peer(_) => REPLICAS,
+            Self::ColdGateway | Self::PrimaryIn(_) | Self::Native | Self::Peer(_) => REPLICAS,
             Self::Etcd => 3,
         }
+    }
+
+    /// The region of node 0, which leads.
+    pub fn first_region(self) -> u16 {
+        if let Self::PrimaryIn(region) = self { region } else { 0 }
     }
 
     /// Whether each round gets a new cluster, which runs only during that round. These meet

@@ -7,9 +7,12 @@ use super::rows::{LARGE_PUT, Row, Section, System, UPDATE};
 
 /// `rows` belong to the section, and are not empty.
 pub fn render(results: &Results, section: Section, rows: &[Row]) -> String {
+    if section == Section::Rotation {
+        return rotation(results, rows);
+    }
     let mut paragraphs = Vec::new();
     if section == Section::Regions {
-        paragraphs.extend([round_trips(), placement(results, rows)]);
+        paragraphs.extend([round_trips(), placement()]);
     }
     if section.baseline().is_some() {
         let products = each_system(rows[0], |system| system.product().into());
@@ -99,19 +102,37 @@ fn round_trips() -> String {
     table(header, rows)
 }
 
-fn placement(results: &Results, rows: &[Row]) -> String {
-    let seen: Vec<f64> =
-        rows.iter().flat_map(|row| results.values(row.case, row.system, "primary")).collect();
-    let primaries = (0..)
-        .zip(REGIONS)
-        .filter(|&(id, _)| seen.contains(&f64::from(id)))
-        .map(|(_, region)| region)
-        .collect::<Vec<_>>()
-        .join(" or ");
+/// The throughput with the primary in each region. All primaries have equal terms, so that of a
+/// whole rotation is their mean.
+fn rotation(results: &Results, rows: &[Row]) -> String {
+    let header = ["load"].into_iter().chain(REGIONS);
+    let header = header.chain(["whole rotation", "etcd", "ratio to etcd", "errors"]);
+    let loads = rows.iter().filter(|row| row.system.first_region() == 0).map(|first| {
+        let case = first.case;
+        let turns = Vec::from_iter(rows.iter().filter(|row| row.case == case));
+        let throughput = |system| results.median(case, system, "throughput");
+        let rates = Vec::from_iter((0..REGIONS.len() as u16).map(|region| {
+            throughput(turns.iter().find(|row| row.system.first_region() == region)?.system)
+        }));
+        let mean = rates.iter().copied().sum::<Option<f64>>().map(|sum| sum / rates.len() as f64);
+        let etcd = throughput(System::Etcd);
+
+        let mut cells = vec![first.label()];
+        cells.extend(rates.into_iter().chain([mean, etcd]).map(|rate| or_dash(rate, number)));
+        let ratio = mean.zip(etcd).map(|(ours, theirs)| ours / theirs);
+        cells.push(or_dash(ratio, |ratio| format!("**{ratio:.2}**")));
+        cells.push(error_count(turns.iter().map(|row| results.errors(case, row.system)).sum()));
+        cells
+    });
+    let table = table(header.map(String::from).collect(), loads);
+    format!("Operations per second, by the region of Quorate's primary:\n\n{table}")
+}
+
+fn placement() -> String {
     let [home, second, third, _] = REGIONS;
     format!(
         "The application and its gateway are in {home}. Quorate has a replica in each region, \
-         and its primary was in {primaries}.\netcd has its leader in {home}, and followers in \
+         and its primary is in {home}.\netcd has its leader in {home}, and followers in \
          {second} and {third}."
     )
 }

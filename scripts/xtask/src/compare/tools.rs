@@ -2,13 +2,16 @@
 
 use super::Options;
 use super::peers::{self, Peer};
+use super::results::median;
 use super::rows::{Selection, System};
 use super::slow_links::{self, Experiment};
 use crate::Result;
 use crate::process::{CommandExt, is_installed};
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Instant;
 
 const GO_MODULE: &str = "tests/go";
 
@@ -115,9 +118,32 @@ pub fn describe_machine(directory: &Path) -> Result<String> {
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     let model = model.map_or(std::env::consts::ARCH, |(_, model)| model);
     let cores = std::thread::available_parallelism()?;
-    // Quorate hashes every value, so these instructions matter more to it than to the others.
-    let has_sha = cpus.split_whitespace().any(|flag| matches!(flag, "sha_ni" | "sha2"));
-    let sha = if has_sha { "with" } else { "without" };
+    // Quorate hashes every value, and checks signatures with AVX-512. So these instructions matter
+    // more to it than to the others.
+    let with = |names: &[&str]| {
+        if cpus.split_whitespace().any(|flag| names.contains(&flag)) { "with" } else { "without" }
+    };
+    let sha = with(&["sha_ni", "sha2"]);
+    let avx = with(&["avx512ifma"]);
     let model = model.replace("(R)", "");
-    Ok(format!("{cores} cores ({model}, {sha} SHA instructions) and one disk ({file_system})"))
+    let sync = sync_milliseconds(directory)?;
+    Ok(format!(
+        "{cores} cores ({model}, {sha} SHA instructions, {avx} AVX-512 IFMA) \
+         and one disk ({file_system}, {sync:.2} ms for a sync)"
+    ))
+}
+
+/// The median time to overwrite one page of a file and sync it, as a write-ahead log does.
+fn sync_milliseconds(directory: &Path) -> Result<f64> {
+    let path = directory.join("sync-probe");
+    let file = fs::File::create(&path)?;
+    let mut times = Vec::new();
+    for byte in 0..=u8::MAX {
+        let began = Instant::now();
+        file.write_all_at(&[byte; 4096], 0)?;
+        file.sync_data()?;
+        times.push(1e3 * began.elapsed().as_secs_f64());
+    }
+    fs::remove_file(path)?;
+    Ok(median(times).expect("there are samples"))
 }
