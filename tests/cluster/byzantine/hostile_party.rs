@@ -9,6 +9,7 @@ use crate::support::{
 use quorate_client::KeyValueClient;
 use quorate_core::types::{ReplicaId, Span};
 use quorate_kv::{LeaseId, LeaseOperation};
+use quorate_message::Parameters;
 use quorate_testkit::internal::admin;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -41,9 +42,10 @@ async fn flood_at_the_backups_stays_within_the_bounds() {
     require_release_build();
     let _alone = ONE_ATTACK.lock().await;
     let (cluster, processes) = start(None).await;
+    let window = Parameters::recommended().client_window;
     let flood = |primary: u16| {
         let mut senders = JoinSet::new();
-        for (offset, numbers) in [(1, 1..=256), (2, 257..=512)] {
+        for (offset, numbers) in [(1, 1..=window / 2), (2, window / 2 + 1..=window)] {
             senders.spawn(repeat(&cluster, (primary + offset) % 4, numbers, 1, 10_000));
         }
         senders
