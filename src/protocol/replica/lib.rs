@@ -44,7 +44,7 @@
 //!   `states/`, `epoch/` and the files beside this one do that, and `effects.rs` has the order of
 //!   writes and sends. `serve/` decides what clients are told. The rules that need no state are in
 //!   [`quorate_pbft`] and [`quorate_message`], and [`quorate_execution`] counts approvals and admits
-//!   members. `docs/contributing/architecture.md` has the complete list, including the code outside
+//!   members. `docs/contributing/audit-scope.md` has the complete list, including the code outside
 //!   the protocol.
 //! - **The rest can only cost progress,** with two exceptions. The primary proposes what the mempool
 //!   returns without checking it again. And `watchdog/timeout.rs` bounds how old a batch's timestamp
