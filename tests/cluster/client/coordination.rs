@@ -180,6 +180,7 @@ async fn holder_that_overwrites_its_key_without_the_lease_keeps_the_lock_until_i
 
 /// Each holder must have a higher token, and no other holder beside it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn lock_has_one_holder_at_a_time() {
     let cluster = Cluster::start(frequent_checkpoints()).await;
     let holders = Arc::new(AtomicU64::new(0));

@@ -109,6 +109,7 @@ async fn gateway_fetches_previous_values_only_for_watches_that_want_them() {
 /// Each of the short watches needs other previous values, and the deletion takes longer than the
 /// time between two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn short_watches_do_not_keep_a_large_revision_from_arriving() {
     let cluster = Cluster::builder().clients(2).start().await.expect("a cluster");
     let writer = writer(&cluster).await;

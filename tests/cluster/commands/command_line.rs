@@ -16,6 +16,7 @@ fn code_and_text(output: Output) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn client_commands_return_results_and_exit_codes() {
     let (_cluster, mut processes) = cluster_of_processes(Parameters::recommended());
     let run = |arguments: &[&str]| code_and_text(processes.run(arguments));
@@ -566,6 +567,7 @@ fn new_client_is_not_told_that_it_is_unlisted_after_restart() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
 fn limited_client_is_refused_beyond_its_rights() {
     let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let manage =

@@ -264,6 +264,7 @@ fn json_output_is_one_object_for_file_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn in_process_cluster_tolerates_stopped_and_byzantine_replica() {
     let builder =
         Cluster::builder().replicas(7).byzantine(5, "two-faced").parameters(frequent_checkpoints());

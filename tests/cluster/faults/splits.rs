@@ -13,6 +13,7 @@ use std::process::Command;
 
 /// CP-9, CP-11.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn split_ends_when_an_upgraded_replica_goes_back() {
     split_and_repair(|old, new| {
         assert!(new.terminate(3).is_some_and(|status| status.success()));
@@ -23,6 +24,7 @@ async fn split_ends_when_an_upgraded_replica_goes_back() {
 
 /// CP-9, CP-11.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn split_ends_when_a_killed_replica_goes_forward() {
     split_and_repair(|old, new| {
         old.kill(1);
@@ -34,6 +36,7 @@ async fn split_ends_when_a_killed_replica_goes_forward() {
 /// The policy is set before the upgrade, so only a comparison of the batches that the new release has
 /// executed again can find the difference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     let (cluster, mut old) = cluster_of_processes(frequent_checkpoints());
     assert!(old.expect(0, "member verify 2").contains("has computed the same state"));
@@ -69,6 +72,7 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
 /// While a replica of a busy cluster restarts, the others move on. It then fetches a state over
 /// whatever it has computed. A hostile client can bring that about on purpose.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn check_of_a_replica_that_has_fetched_a_state_is_left_to_the_ledger() {
     let (cluster, mut old) = cluster_of_processes(frequent_checkpoints());
     let client = cluster.client(1).await;
@@ -97,6 +101,7 @@ async fn check_of_a_replica_that_has_fetched_a_state_is_left_to_the_ledger() {
 
 /// Two upgraded replicas and a hostile one, which switches to their release, are a quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn check_does_not_succeed_by_outvoting_the_old_release() {
     let cluster = Cluster::create_files(frequent_checkpoints());
     let old = start_processes(&cluster, &[1]);

@@ -51,6 +51,7 @@ async fn status_shows_when_backup_will_complain() {
 
 /// VC-20
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn primaries_take_turns_under_load() {
     let settings = builder(frequent_checkpoints()).set("view_change_timeout", "250ms");
     let cluster = Cluster::start_with(settings.set("term", "1s")).await;

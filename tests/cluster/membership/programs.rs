@@ -70,6 +70,7 @@ async fn pass_checkpoint(processes: &ReplicaProcesses, acme: &KeyValueClient) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn cluster_is_restarted_audited_and_restored_after_an_upload_a_call_and_a_proposal() {
     let directory = Directory::new();
     let mut processes = directory.create_cluster(Current, "init --set checkpoint_interval=8").await;

@@ -343,6 +343,7 @@ async fn gap_stops_a_follower_unless_it_is_allowed() {
 
 /// LG-1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn stream_ends_before_the_batch_that_takes_its_right() {
     let (cluster, processes) = cluster_of_processes(frequent_checkpoints());
     let writer = cluster.client(0).await;

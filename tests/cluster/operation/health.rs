@@ -138,6 +138,7 @@ async fn partition_is_reported_with_its_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn health_checks_agree_at_the_data_limit_and_deletes_still_work() {
     let cluster =
         Cluster::start(Parameters { data_bytes: 100_000, ..frequent_checkpoints() }).await;
@@ -170,6 +171,7 @@ async fn health_checks_agree_at_the_data_limit_and_deletes_still_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn health_checks_agree_at_the_quota_and_leave_an_exempt_client_alone() {
     let cluster =
         Cluster::start(Parameters { data_bytes: 400_000, ..frequent_checkpoints() }).await;
@@ -372,6 +374,7 @@ async fn replica_raises_an_alarm_if_a_copy_of_its_key_claims_a_lost_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn parties_learn_that_a_proposal_or_a_change_request_waits_for_them() {
     let parties = quorate_testkit::Cluster::builder().parties(["acme", "bolt", "cora", "dune"]);
     let cluster = parties.start().await.expect("a cluster");

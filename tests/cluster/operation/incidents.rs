@@ -113,6 +113,7 @@ impl RawService for DifferentService {
 
 /// CP-5
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
 async fn repaired_divergence_is_reported_until_it_is_dismissed() {
     let mut cluster = Cluster::create(builder(frequent_checkpoints()).allow_divergence());
     for id in 0..3 {

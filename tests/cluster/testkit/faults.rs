@@ -146,6 +146,7 @@ async fn paused_replica_executes_nothing_until_it_resumes() -> TestResult {
 }
 
 #[tokio::test]
+#[ignore = "slow: CI runs it in a release build"]
 async fn writes_survive_killing_all_replicas_and_wiping_one() -> TestResult {
     let mut cluster = Cluster::builder().start().await?;
     cluster.key_value().await?.put("price", "42").await?;
@@ -345,6 +346,7 @@ async fn resumed_watch_repeats_the_events_of_an_incomplete_revision() -> TestRes
 
 /// The write is over so soon that no periodic message falls into it, so only its votes can count.
 #[tokio::test]
+#[ignore = "slow: CI runs it in a release build"]
 async fn single_write_meets_a_silent_replica() -> TestResult {
     for _ in 0..3 {
         let cluster = parties().byzantine(2, "silent").start().await?;
