@@ -21,7 +21,7 @@ mod erasure;
 mod voting;
 
 pub use ed25519::Ed25519;
-pub use erasure::erasing_stack;
+pub use erasure::{SecretBytes, erasing_stack};
 pub use voting::{SignerFactory, VotingSecret, ed25519_signer};
 
 use crate::hex::unhex;

@@ -3,12 +3,12 @@
 //! A node uses the real file system. The simulator has its own, which loses data,
 //! fails and fills up as a seed decides.
 
+use quorate_core::crypto::SecretBytes;
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
-use zeroize::Zeroizing;
 
 /// The unit in which disks fail, and to which reads past the cache are aligned.
 pub(crate) const BLOCK_BYTES: usize = 4096;
@@ -182,7 +182,7 @@ impl Handle for DirectFile {
         let wanted = skipped + bytes.len();
         let length = wanted.next_multiple_of(BLOCK_BYTES);
         // The file may hold the voting keys.
-        let mut buffer = Zeroizing::new(vec![0u8; length + BLOCK_BYTES]);
+        let mut buffer = SecretBytes(vec![0u8; length + BLOCK_BYTES]);
         let padding = buffer.as_ptr().align_offset(BLOCK_BYTES);
         let blocks = &mut buffer[padding..padding + length];
         if FileExt::read_at(&self.0, blocks, offset - skipped as u64)? < wanted {

@@ -9,9 +9,9 @@ use crate::error::{IoResult, StorageError};
 use crate::file_system::{BLOCK_BYTES, FileSystem, Handle};
 use crate::reading;
 use bincode::{Decode, Encode};
+use quorate_core::crypto::SecretBytes;
 use quorate_core::wire;
 use std::path::Path;
-use zeroize::Zeroizing;
 
 /// The version of the data directory. In every version, a copy of the manifest begins with its
 /// magic bytes and this number, and ends with a checksum of all bytes before it.
@@ -23,8 +23,8 @@ const CHECKSUM_BYTES: usize = 4;
 pub(crate) fn read(
     files: &dyn FileSystem,
     path: &Path,
-) -> Result<Option<Zeroizing<Vec<u8>>>, StorageError> {
-    Ok(reading::read(files, path)?.map(|content| content.bytes.into()))
+) -> Result<Option<SecretBytes>, StorageError> {
+    Ok(reading::read(files, path)?.map(|content| SecretBytes(content.bytes)))
 }
 
 /// Replaces a file durably, so that a crash leaves the old or the new one. Returns the new one.
@@ -44,14 +44,14 @@ pub(crate) fn replace(
 }
 
 /// Encodes two copies of a value, each behind magic bytes and the version, and with a checksum.
-pub(crate) fn encode(magic: &[u8; 8], value: &impl Encode) -> Zeroizing<Vec<u8>> {
+pub(crate) fn encode(magic: &[u8; 8], value: &impl Encode) -> SecretBytes {
     let head = [&magic[..], &VERSION.to_le_bytes()].concat();
     let copy_bytes =
         (head.len() + wire::size(value) + CHECKSUM_BYTES).next_multiple_of(BLOCK_BYTES);
 
     // We allocate the full size at once, because a growing buffer would leave unerased copies of
     // the voting keys in freed memory.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(2 * copy_bytes));
+    let mut bytes = SecretBytes(Vec::with_capacity(2 * copy_bytes));
     bytes.extend_from_slice(&head);
     wire::encode_into(value, &mut bytes);
     bytes.resize(copy_bytes - CHECKSUM_BYTES, 0);

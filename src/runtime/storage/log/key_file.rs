@@ -21,13 +21,12 @@ use crate::file_system::{BLOCK_BYTES, FileSystem, Handle};
 use crate::reading::{self, Pace};
 use crate::small_file;
 use bincode::{Decode, Encode};
-use quorate_core::crypto::erasing_stack;
+use quorate_core::crypto::{SecretBytes, erasing_stack};
 use quorate_core::sync::Mutex;
 use quorate_core::wire;
 use quorate_replica::StoredKeys;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use zeroize::Zeroizing;
 
 /// The file's name within the data directory.
 pub const KEY_FILE: &str = "voting-keys";
@@ -67,11 +66,11 @@ impl BoundKeys {
         files: &dyn FileSystem,
         data: &Path,
     ) -> Result<Box<dyn Handle>, StorageError> {
-        let bytes = Zeroizing::new([&[0; BLOCK_BYTES][..], &self.encode()].concat());
+        let bytes = SecretBytes([&[0; BLOCK_BYTES][..], &self.encode()].concat());
         small_file::replace(files, &data.join(KEY_FILE), &bytes)
     }
 
-    fn encode(&self) -> Zeroizing<Vec<u8>> {
+    fn encode(&self) -> SecretBytes {
         erasing_stack(|| small_file::encode(MAGIC, self))
     }
 }
@@ -143,7 +142,7 @@ impl KeyFile {
     pub(super) fn is_intact(&self, pace: Pace) -> Result<bool, StorageError> {
         let expected = self.written.lock().bound.clone();
         let found = reading::read_uncached(&*self.files, &self.path(), pace)?.unwrap_or_default();
-        let found = Zeroizing::new(found);
+        let found = SecretBytes(found);
         let written = self.written.lock();
 
         // The latest position may change while we read the file, so we write it again instead of
