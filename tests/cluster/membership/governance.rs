@@ -1,11 +1,14 @@
 //! Request files, administrators, and the values that the commands for changes print and accept.
 
-use crate::support::{Cluster, cluster_of_processes, frequent_checkpoints, replica_processes};
+use crate::support::{
+    Cluster, cluster_of_processes, frequent_checkpoints, replica_processes, until_found,
+};
 use quorate_admin::governance::PublicFile;
 use quorate_config::party::PartyFile;
 use quorate_core::crypto::SecretKey;
 use quorate_core::types::ReplicaId;
-use quorate_message::ReplicaRequest;
+use quorate_message::parameters::Parameter;
+use quorate_message::{Parameters, ReplicaRequest};
 use serde_json::json;
 use std::fs;
 
@@ -112,4 +115,28 @@ fn printed_rights_sizes_and_parameters_are_accepted_as_input() {
 
     let unchanged = format!("config set {} {KEY}", processes.expect(0, "config show"));
     assert!(processes.expect(2, &unchanged).contains("already has these parameters"));
+}
+
+#[test]
+fn command_in_the_book_gives_an_old_cluster_the_parameters_of_a_new_one() {
+    let page = include_str!("../../../docs/reference/limits.md");
+    let command = page.lines().find(|line| line.starts_with("$ quorate config set client_window"));
+    let command = command.expect("the page has it").trim_start_matches("$ quorate ");
+
+    // With frequent checkpoints, the epoch ends sooner.
+    let quick = |parameters| Parameters { checkpoint_interval: 8, window: 32, ..parameters };
+    let (_cluster, processes) = cluster_of_processes(quick(Parameters::default()));
+    let before = processes.expect(0, "config show");
+    processes.expect(0, &command.replace("admin.key", "admin-0.key --force"));
+    let after = until_found("the next epoch", || {
+        Some(processes.expect(0, "config show")).filter(|shown| *shown != before)
+    });
+
+    let mut raised = Parameters::default();
+    for setting in after.split_whitespace() {
+        let (name, value) = setting.split_once('=').expect("a parameter with its value");
+        let parameter: Parameter = name.parse().expect("a known parameter");
+        parameter.set(&mut raised, value).expect("a valid value");
+    }
+    assert_eq!(raised, quick(Parameters::recommended()));
 }

@@ -144,6 +144,28 @@ fn receipt_of_later_epoch_is_valid_for_holders_of_genesis() {
     assert_eq!(verdict, Err(InvalidReceipt::EpochProofs(DropReason::BadSignature)));
 }
 
+/// CL-4: a gateway need not restart when its cluster raises the window.
+#[test]
+fn running_session_uses_the_window_of_a_later_epoch() {
+    let mut client = TestClient::new();
+    for _ in 0..3 * WINDOW {
+        client.submit(&["a"]);
+    }
+    let highest_sent = |client: &mut TestClient| {
+        client.requests().into_iter().map(|(_, request)| request.first.0).max()
+    };
+    assert_eq!(highest_sent(&mut client), Some(WINDOW));
+
+    let (epochs, _) = chain(0);
+    let mut raised = next(&epochs[0]);
+    raised.parameters.client_window = 2 * WINDOW;
+    let proof = epoch_proof_at(raised.start, &epochs[0], &raised);
+    let from_later_epoch = ToClient::Refused(Epoch(1), RequestNumber(1), SessionRefusal::Unlisted);
+    assert_eq!(client.deliver(2, from_later_epoch), Err(DropReason::OtherEpoch));
+    assert_eq!(client.deliver(2, epoch_proofs_message(&[proof])), Ok(()));
+    assert_eq!(highest_sent(&mut client), Some(2 * WINDOW));
+}
+
 /// CL-13: the members of the previous epoch may all be behind.
 #[test]
 fn refusals_of_two_epochs_do_not_count_together() {
