@@ -95,7 +95,7 @@ impl Chain {
         let mut differing = Vec::new();
         let checked = reading::check_each(&expected, |(&epoch, epoch_proof)| {
             let found = reading::read_uncached(&*self.files, &self.path(epoch), pace)?;
-            if found != Some(encode(epoch, epoch_proof)) {
+            if found.as_deref() != Some(&encode(epoch, epoch_proof)) {
                 differing.push(epoch);
             }
             Ok(())

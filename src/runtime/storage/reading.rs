@@ -5,6 +5,7 @@
 
 use crate::error::{IoResult, StorageError, is_unreadable};
 use crate::file_system::{BLOCK_BYTES, FileSystem, Handle};
+use quorate_core::crypto::SecretBytes;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::Path;
@@ -52,9 +53,10 @@ pub(crate) fn read_uncached(
     files: &dyn FileSystem,
     path: &Path,
     pace: Pace,
-) -> Result<Option<Vec<u8>>, StorageError> {
-    let content = read_from_disk(files, path, pace)?;
-    Ok(content.filter(|content| content.unreadable.is_empty()).map(|content| content.bytes))
+) -> Result<Option<SecretBytes>, StorageError> {
+    let Some(content) = read_from_disk(files, path, pace)? else { return Ok(None) };
+    let bytes = SecretBytes(content.bytes);
+    Ok(content.unreadable.is_empty().then_some(bytes))
 }
 
 fn read_from_disk(
@@ -75,7 +77,8 @@ fn read_from_disk(
 }
 
 fn read_chunks(file: &dyn Handle, pace: Pace) -> io::Result<FileContent> {
-    let mut bytes = vec![0; file.length()? as usize];
+    // The file may hold the voting keys, which a failed read must not leave behind either (EP-2).
+    let mut bytes = SecretBytes(vec![0; file.length()? as usize]);
     let mut unreadable = Vec::new();
     for (offset, chunk) in (0..).step_by(CHUNK_BYTES).zip(bytes.chunks_mut(CHUNK_BYTES)) {
         pace(chunk.len())?;
@@ -89,7 +92,7 @@ fn read_chunks(file: &dyn Handle, pace: Pace) -> io::Result<FileContent> {
             }
         }
     }
-    Ok(FileContent { bytes, unreadable })
+    Ok(FileContent { bytes: std::mem::take(&mut bytes), unreadable })
 }
 
 /// Returns false if the disk has lost some of these bytes.

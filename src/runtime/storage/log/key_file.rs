@@ -142,7 +142,6 @@ impl KeyFile {
     pub(super) fn is_intact(&self, pace: Pace) -> Result<bool, StorageError> {
         let expected = self.written.lock().bound.clone();
         let found = reading::read_uncached(&*self.files, &self.path(), pace)?.unwrap_or_default();
-        let found = SecretBytes(found);
         let written = self.written.lock();
 
         // The latest position may change while we read the file, so we write it again instead of
