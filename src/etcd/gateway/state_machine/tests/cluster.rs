@@ -15,7 +15,7 @@ use quorate_kv::model::Store;
 use quorate_kv::{Action, Event, Item, KvOperation, KvOutcome, KvRefusal, KvResult, Range};
 use quorate_session::lease::{QueuePosition, enter_queue, key_in_queue, queue};
 use quorate_session::mirror::RevisionCheck;
-use quorate_state::{Denial, KeyRange};
+use quorate_state::{Denial, KeyRange, Right, Rights, Touched};
 use std::collections::BTreeSet;
 
 pub(super) const TIMEOUT: Span = Span::seconds(10);
@@ -49,7 +49,9 @@ pub(super) struct Moment {
 
 impl Moment {
     pub(super) fn may_read(&self, keys: &KeyRange) -> bool {
-        self.rights.iter().any(|right| right.covers(keys))
+        let right = |keys: &KeyRange| Right { keys: keys.clone(), read: true, write: false };
+        let ranges = Vec::from_iter(self.rights.iter().map(right));
+        Rights { keys: ranges.into(), ..Rights::default() }.allow(&Touched::read(keys.clone()))
     }
 }
 

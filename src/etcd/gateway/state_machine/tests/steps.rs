@@ -246,7 +246,8 @@ impl World {
         let mut rights = vec![
             KeyRange::all(),
             KeyRange::prefix("a"),
-            KeyRange::prefix("b/"),
+            // With the one before, this allows ranges that no single right covers.
+            KeyRange::prefix("b"),
             KeyRange::single("c"),
         ];
         rights.retain(|_| random.one_in(2));
