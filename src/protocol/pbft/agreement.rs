@@ -6,30 +6,22 @@ use crate::checkpoints::Checkpoints;
 use crate::views::Views;
 use crate::vote_guard::VoteGuard;
 use crate::vote_reservation::VoteReservation;
+use crate::{EpochContext, Evidence, MessageError, Verified};
 use crate::{Event, Message, Output, Record};
-use crate::{Evidence, MessageError, Verified};
-use quorate_core::crypto::{Signer, SigningDomain};
+use quorate_core::crypto::Signer;
 use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// The settings of an agreement, which stay the same throughout an epoch.
+/// What is particular to one replica in an epoch. What all members share is in the
+/// [`EpochContext`].
 #[derive(Clone)]
 pub struct AgreementOptions {
     /// This replica.
     pub id: ReplicaId,
-    /// All members.
-    pub committee: Committee,
-    /// Identifies the epoch in each signature, so that a vote cannot be replayed in another epoch
-    /// (MS-1).
-    pub domain: SigningDomain,
     /// This replica's voting key. Without a key, the replica does not vote, and only learns what
     /// the others decide.
     pub signer: Option<Arc<dyn Signer>>,
-    /// The checkpoint with which the epoch begins.
-    pub start: Seq,
-    /// How many sequence numbers above the stable checkpoint may be proposed and voted on.
-    pub window: u64,
     /// How many sequence numbers the replica reserves in its log in advance. Pre-prepares and
     /// prepares for reserved numbers are sent before they are synced, and in return the replica
     /// abstains from those numbers after a crash (OP-3). With 0, each vote waits for its sync.
@@ -66,10 +58,11 @@ pub(crate) enum Mode {
 }
 
 impl Agreement {
-    /// Begins an epoch in view 0. Nothing is signed before [`Agreement::begin_voting`].
-    pub fn new(options: AgreementOptions) -> Agreement {
-        let AgreementOptions { id, committee, domain, signer, start, window, reservation } =
-            options;
+    /// Begins an epoch in view 0. Verify all messages for this agreement with the same `epoch`.
+    /// Nothing is signed before [`Agreement::begin_voting`].
+    pub fn new(epoch: &EpochContext, options: AgreementOptions) -> Agreement {
+        let EpochContext { committee, domain, start, window, .. } = *epoch;
+        let AgreementOptions { id, signer, reservation } = options;
         Agreement {
             id,
             committee,
@@ -86,7 +79,12 @@ impl Agreement {
     }
 
     /// Lets this replica sign, and casts the votes that it has held back. `end` is the last
-    /// sequence number of the epoch, as for [`Agreement::make_stable`].
+    /// sequence number of the epoch, as for [`Agreement::make_stable`], and `None`
+    /// while no end is decided.
+    ///
+    /// # Panics
+    /// If this replica has no key, has begun to vote already, has stopped, or
+    /// [is halted](Agreement::is_halted).
     pub fn begin_voting(&mut self, end: Option<Seq>) {
         assert_eq!(self.mode, Mode::Listening, "voting begins once, and only with a sound log");
         assert!(self.vote_guard.has_key(), "only a replica with a listed key votes");

@@ -91,10 +91,9 @@
 //!
 //! **For safety:**
 //!
-//! 1. Verify each message with [`Verified::check`] and the [`EpochContext`] of this epoch, and give
-//!    all members the same committee, domain, start and window as that context. This checks
-//!    signatures, certificates, that only a view's primary proposes, and that a new-view follows
-//!    from its view-changes.
+//! 1. Give all members the same [`EpochContext`], and verify each message with that context and
+//!    [`Verified::check`]. This checks signatures, certificates, that only a view's primary
+//!    proposes, and that a new-view follows from its view-changes.
 //! 2. After each call, take all outputs with [`poll`], and append each [`Record`] to the log, in
 //!    order. Nothing that follows from a vote may leave the replica, or reach its disk outside the
 //!    log, before all earlier records are synced, except for [`Output::SendNow`]. That includes
@@ -128,7 +127,8 @@
 //!
 //! # Example
 //!
-//! Four replicas decide a batch, lose their primary, and keep that batch.
+//! Four replicas decide a batch. Then they all crash, and three return without the primary. Their
+//! logs and a view change keep the batch.
 //!
 //! ```
 #![doc = include_str!("example.rs")]

@@ -47,6 +47,10 @@ impl Agreement {
 
     /// Proposes a batch that the caller holds, for the sequence number that [`Agreement::next_seq`]
     /// gave. A higher number would be safe, too, but would leave a gap until the next view.
+    ///
+    /// # Panics
+    /// If this replica may not propose that number now, for example because it is a backup. It may
+    /// whenever `next_seq` has just returned the number.
     pub fn propose(&mut self, seq: Seq, digest: Digest) {
         assert_eq!(self.next_seq(seq.previous()), Some(seq), "we may propose this number");
         assert!(seq > self.stable(), "the guard has forgotten the votes up to the checkpoint");
@@ -100,7 +104,8 @@ impl Agreement {
         Ok(Admission::NeedsCheck)
     }
 
-    /// Accepts a proposal whose batch the caller holds and has found valid.
+    /// Accepts a proposal whose batch the caller holds and has found valid. This repeats the checks
+    /// of [`Agreement::on_pre_prepare`], so the caller need not have called that first.
     pub fn accept(&mut self, proposal: Verified<Signed<PrePrepare>>) -> Result<(), MessageError> {
         // While the caller was checking the batch, we may have accepted another proposal or left
         // the view.
@@ -303,6 +308,9 @@ impl Agreement {
 
     /// Returns the batches that a certificate or an accepted proposal names, even missing ones. The
     /// caller may delete all others.
+    ///
+    /// # Panics
+    /// If an output has not been taken with [`Agreement::poll`] yet.
     pub fn retain_needed_batches(&mut self) -> BTreeSet<Digest> {
         assert!(self.is_drained(), "a record that was not taken yet may need another batch");
         let accepted = self.views.accepted(Seq::GENESIS).map(|(_, digest)| digest);

@@ -2,7 +2,7 @@
 
 use crate::agreement::Mode;
 use crate::views::EnteredView;
-use crate::{Agreement, AgreementOptions, Record};
+use crate::{Agreement, AgreementOptions, EpochContext, Record};
 use crate::{Commit, CommitCertificate, PrePrepare, Prepare, PreparedCertificate, Verified};
 use quorate_core::types::View;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ impl Agreement {
     ///
     /// Afterwards, call [`Agreement::on_batch`] for each batch that the log holds. Nothing is
     /// signed before [`Agreement::begin_voting`].
-    pub fn restart(options: AgreementOptions, records: Vec<Record>) -> Agreement {
-        let mut agreement = Agreement::new(options);
-        if lacks_new_view(&records) {
+    pub fn restart(epoch: &EpochContext, options: AgreementOptions, log: Vec<Record>) -> Agreement {
+        let mut agreement = Agreement::new(epoch, options);
+        if lacks_new_view(&log) {
             agreement.mode = Mode::Halted;
         }
-        for record in records {
+        for record in log {
             agreement.replay(record);
         }
         agreement.forget_stable_numbers();
@@ -138,6 +138,9 @@ impl Agreement {
     /// above the stable checkpoint. It must pass no other older record. In particular, an old
     /// `Record::Reserved` would override the current reservation, and we would no longer know for
     /// which sequence numbers the log might lack our votes.
+    ///
+    /// # Panics
+    /// If an output has not been taken with [`Agreement::poll`] yet.
     pub fn log_head(&self) -> Vec<Record> {
         assert!(self.is_drained(), "the head must not be ahead of the log");
         let mut head = Vec::from_iter(self.stable_certificate().cloned().map(Record::Stable));

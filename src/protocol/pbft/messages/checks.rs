@@ -31,7 +31,7 @@ pub struct EpochContext {
     /// than ours, which may take its checkpoints at other numbers (EP-22).
     pub checkpoint_interval: Option<u64>,
     /// The number and state digest of the last checkpoint, if we hold a proof that the epoch has
-    /// ended there.
+    /// ended there. It is `None` for an epoch that is still running.
     pub proven_end: Option<(Seq, Digest)>,
 }
 

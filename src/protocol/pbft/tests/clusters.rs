@@ -3,10 +3,10 @@
 //! An equivocating replica is a pair of **twins**: two agreements with one key, of which each knows
 //! nothing of the other's votes.
 
-use super::{batch, deliver, options};
-use crate::{Agreement, AgreementOptions, Event, Message, Output, Record};
+use super::{batch, deliver, epoch, options};
+use crate::{Agreement, AgreementOptions, EpochContext, Event, Message, Output, Record};
 use quorate_core::random::Random;
-use quorate_core::types::{Digest, Seq, View};
+use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use std::collections::BTreeMap;
 
 const SEEDS: u64 = 24;
@@ -55,6 +55,7 @@ struct Node {
 }
 
 struct Cluster {
+    epoch: EpochContext,
     nodes: Vec<Node>,
     /// Each with its sender and its recipient.
     in_flight: Vec<(usize, usize, Message)>,
@@ -67,14 +68,16 @@ struct Cluster {
 
 impl Cluster {
     fn new(replicas: u16, equivocating: u16, seed: u64) -> Cluster {
+        let epoch = EpochContext { window: 8, ..epoch(replicas) };
         let start = |id| {
-            let options = AgreementOptions { window: 8, reservation: 2, ..options(replicas, id) };
-            let mut agreement = Agreement::new(options.clone());
+            let options = AgreementOptions { reservation: 2, ..options(ReplicaId(id)) };
+            let mut agreement = Agreement::new(&epoch, options.clone());
             agreement.begin_voting(None);
             Node { options, agreement, log: Vec::new(), synced: 0, is_in_first_half: true }
         };
         Cluster {
             nodes: (0..replicas).chain(0..equivocating).map(start).collect(),
+            epoch,
             in_flight: Vec::new(),
             random: Random::new(seed),
             highest_view: View::FIRST,
@@ -124,7 +127,7 @@ impl Cluster {
         if self.loses_certificates {
             node.log.retain(|record| !matches!(record, Record::Prepared(_)));
         }
-        node.agreement = Agreement::restart(node.options.clone(), node.log.clone());
+        node.agreement = Agreement::restart(&self.epoch, node.options.clone(), node.log.clone());
         for (_, digest) in Vec::from_iter(node.agreement.views().accepted(Seq::GENESIS)) {
             node.agreement.on_batch(digest);
         }

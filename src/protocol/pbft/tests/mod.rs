@@ -6,32 +6,44 @@ mod solo;
 mod tally;
 mod view_change;
 
-use crate::{Agreement, AgreementOptions, Message};
+use crate::{Agreement, AgreementOptions, EpochContext, Message};
 use crate::{MessageError, Signed, Verified, Vote};
 use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::model::ModelSigner;
 use quorate_core::types::{Committee, Digest, ReplicaId, Seq};
 use std::sync::Arc;
 
-const DOMAIN: SigningDomain = SigningDomain(Digest([0; 32]));
+const DOMAIN: SigningDomain = SigningDomain(Digest([1; 32]));
 
-/// An agreement verifies nothing, so all replicas can share a key.
-const SIGNER: ModelSigner = ModelSigner(PublicKey([0; 32]));
+/// The voting key of a replica. Its signatures are cheap checksums, which `Model` verifies.
+fn key(id: ReplicaId) -> ModelSigner {
+    let mut bytes = [0; 32];
+    bytes[..2].copy_from_slice(&id.0.to_le_bytes());
+    ModelSigner(PublicKey(bytes))
+}
 
-fn options(replicas: u16, id: u16) -> AgreementOptions {
-    AgreementOptions {
-        id: ReplicaId(id),
-        committee: Committee::new(replicas).expect("at least four"),
+/// The first epoch of a cluster of this size.
+fn epoch(replicas: u16) -> EpochContext {
+    let committee = Committee::new(replicas).expect("at least four");
+    EpochContext {
+        committee,
+        voting_keys: committee.replicas().map(|id| (id, key(id).0)).collect(),
         domain: DOMAIN,
-        signer: Some(Arc::new(SIGNER)),
         start: Seq::GENESIS,
         window: 32,
-        reservation: 0,
+        checkpoint_interval: Some(8),
+        proven_end: None,
     }
 }
 
+fn options(id: ReplicaId) -> AgreementOptions {
+    AgreementOptions { id, signer: Some(Arc::new(key(id))), reservation: 0 }
+}
+
+/// Signs a vote with the key of its author, without checking it.
 fn sign<T: Vote>(body: T) -> Verified<Signed<T>> {
-    Verified::sign(body, DOMAIN, &SIGNER)
+    let key = key(body.by());
+    Verified::sign(body, DOMAIN, &key)
 }
 
 fn batch(number: u64) -> Digest {

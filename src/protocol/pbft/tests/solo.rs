@@ -1,7 +1,7 @@
 //! One agreement, to which a test plays all other replicas.
 
-use super::{batch, deliver, options, sign};
-use crate::{Agreement, AgreementOptions, Event, Message, Output, Record};
+use super::{batch, deliver, epoch, options, sign};
+use crate::{Agreement, EpochContext, Event, Message, Output, Record};
 use crate::{
     Checkpoint, CheckpointCertificate, Commit, Evidence, MessageError, NewView, PrePrepare,
     Prepare, PreparedCertificate, Signed, Verified, ViewChange, new_view,
@@ -11,7 +11,7 @@ use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
 pub(super) struct Solo {
     pub(super) agreement: Agreement,
     pub(super) committee: Committee,
-    options: AgreementOptions,
+    epoch: EpochContext,
     log: Vec<Record>,
 }
 
@@ -38,10 +38,10 @@ impl Solo {
     }
 
     pub(super) fn of(replicas: u16, id: u16) -> Solo {
-        let options = options(replicas, id);
-        let mut agreement = Agreement::new(options.clone());
+        let epoch = epoch(replicas);
+        let mut agreement = Agreement::new(&epoch, options(ReplicaId(id)));
         agreement.begin_voting(None);
-        Solo { agreement, committee: options.committee, options, log: Vec::new() }
+        Solo { agreement, committee: epoch.committee, epoch, log: Vec::new() }
     }
 
     pub(super) fn view(&self) -> u64 {
@@ -49,7 +49,8 @@ impl Solo {
     }
 
     pub(super) fn restart(&mut self) -> Outcome {
-        self.agreement = Agreement::restart(self.options.clone(), self.log.clone());
+        self.agreement =
+            Agreement::restart(&self.epoch, options(self.agreement.id), self.log.clone());
         self.agreement.begin_voting(None);
         self.drain()
     }
@@ -85,7 +86,7 @@ impl Solo {
     /// Receives a new-view, whose view-changes all have these certificates.
     pub(super) fn enter(&mut self, view: u64, prepared: &[PreparedCertificate]) -> Outcome {
         let view = View(view);
-        let others = self.committee.replicas().filter(|id| *id != self.options.id);
+        let others = self.committee.replicas().filter(|id| *id != self.agreement.id);
         let authors = others.take(self.committee.quorum());
         let view_changes =
             Vec::from_iter(authors.map(|by| view_change(by, view, prepared).into_inner()));

@@ -165,8 +165,8 @@ impl Epochs {
             voting_keys,
             announcements: Announcements::default(),
         };
-        let agreement = Agreement::restart(epochs.agreement_options(epoch, &options.settings), log);
-        (epochs, agreement)
+        let options = epochs.agreement_options(&options.settings);
+        (epochs, Agreement::restart(epoch.context(), options, log))
     }
 
     /// Moves on to the last of these epochs, and returns a new agreement for it. The agreement can
@@ -204,21 +204,13 @@ impl Epochs {
         // latest votes before we cast any (ST-4).
         self.start_nonce = derive_nonce(self.start_nonce, epoch.number());
         self.peer_votes = PeerVotes::default();
-        Agreement::new(self.agreement_options(epoch, settings))
+        Agreement::new(epoch.context(), self.agreement_options(settings))
     }
 
-    fn agreement_options(
-        &self,
-        epoch: &ActiveEpoch,
-        settings: &ReplicaSettings,
-    ) -> AgreementOptions {
+    fn agreement_options(&self, settings: &ReplicaSettings) -> AgreementOptions {
         AgreementOptions {
             id: self.id,
-            committee: epoch.committee(),
-            domain: epoch.id(),
             signer: self.voting_keys.signer(),
-            start: epoch.start(),
-            window: epoch.parameters.window,
             reservation: settings.vote_reservation,
         }
     }
