@@ -2,15 +2,18 @@
 
 mod clusters;
 mod normal_case;
+mod reference;
 mod solo;
 mod tally;
 mod view_change;
 
 use crate::{Agreement, AgreementOptions, EpochContext, Message};
-use crate::{MessageError, Signed, Verified, Vote};
+use crate::{CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate};
+use crate::{MessageError, PrePrepare, Signed, Verified, Vote};
 use quorate_core::crypto::{PublicKey, SigningDomain};
 use quorate_core::model::ModelSigner;
-use quorate_core::types::{Committee, Digest, ReplicaId, Seq};
+use quorate_core::types::{Committee, Digest, ReplicaId, Seq, View};
+use quorate_core::wire::{self, Wire};
 use std::sync::Arc;
 
 const DOMAIN: SigningDomain = SigningDomain(Digest([1; 32]));
@@ -48,6 +51,31 @@ fn sign<T: Vote>(body: T) -> Verified<Signed<T>> {
 
 fn batch(number: u64) -> Digest {
     Digest::of(&number.to_le_bytes())
+}
+
+/// A prepared certificate with any content, which nobody has checked.
+fn prepared_of(proposal: Signed<PrePrepare>, members: Vec<Endorsement>) -> PreparedCertificate {
+    decoded(&wire::encode(&(proposal, members)))
+}
+
+/// A commit certificate with any content, which nobody has checked.
+fn committed_of(
+    view: View,
+    seq: Seq,
+    digest: Digest,
+    members: Vec<Endorsement>,
+) -> CommitCertificate {
+    decoded(&wire::encode(&(view, seq, digest, members)))
+}
+
+/// A checkpoint certificate with any content, which nobody has checked.
+fn stable_of(seq: Seq, digest: Digest, members: Vec<Endorsement>) -> CheckpointCertificate {
+    decoded(&wire::encode(&(seq, digest, members)))
+}
+
+/// The fields of a certificate are private, so we forge one as a faulty peer would: from bytes.
+fn decoded<T: Wire>(bytes: &[u8]) -> T {
+    wire::decode(bytes, wire::MAX_BYTES).expect("the fields of the certificate, in order")
 }
 
 /// Every batch is valid.
