@@ -3,7 +3,6 @@
 mod golden;
 mod history_samples;
 mod limits;
-mod new_view;
 mod packed_new_view;
 mod properties;
 mod samples;

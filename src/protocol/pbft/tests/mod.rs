@@ -1,6 +1,7 @@
 //! The algorithm alone. `tests/protocol` and the simulator test it inside a whole replica.
 
 mod clusters;
+mod messages;
 mod normal_case;
 mod reference;
 mod solo;
