@@ -1,110 +1,118 @@
-//! Compares the tally of votes with a simple reference implementation.
+//! Compares the tally of votes with a simple reference, in every state that three replicas can
+//! reach by voting for three digests.
 
+use super::{batch, sign};
 use crate::tally::{Counted, Tally};
-use crate::{Commit, MessageError, Signed, Verified};
-use proptest::prelude::*;
+use crate::{Commit, MessageError, NULL, Signed, Verified};
 use quorate_core::types::{Digest, ReplicaId, Seq, View};
+use std::collections::BTreeSet;
 
-/// The replica and digest of a vote. A small integer stands for the digest.
-type Ballot = (u16, u8);
+/// The lowest and the highest id that a member can have, and one between them.
+const REPLICAS: [ReplicaId; 3] = [ReplicaId(0), ReplicaId(5), ReplicaId(127)];
 
-fn vote((replica, letter): Ballot) -> Verified<Signed<Commit>> {
-    let body =
-        Commit { view: View(0), seq: Seq(1), digest: Digest([letter; 32]), by: ReplicaId(replica) };
-    super::sign(body)
+const DIGESTS: [Digest; 3] = [NULL, Digest([1; 32]), Digest([0xff; 32])];
+
+fn vote(by: ReplicaId, digest: Digest) -> Verified<Signed<Commit>> {
+    sign(Commit { view: View(0), seq: Seq(1), digest, by })
 }
 
-/// All counted votes, in the order of arrival.
-#[derive(Default)]
-struct Reference(Vec<Ballot>);
+/// All counted votes, in the order of their authors, and for each author in the order of arrival.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Reference(Vec<Commit>);
 
 #[derive(PartialEq, Debug)]
 enum Verdict {
     First,
-    Conflicting(Ballot),
-    Duplicate,
+    Conflicting(Commit),
+    Rejected(MessageError),
 }
 
 impl Reference {
-    fn of(&self, replica: u16) -> Vec<Ballot> {
-        self.0.iter().filter(|ballot| ballot.0 == replica).copied().collect()
+    fn such_that(&self, holds: &dyn Fn(&Commit) -> bool) -> Vec<Commit> {
+        self.0.iter().copied().filter(holds).collect()
     }
 
     /// Counts a replica's votes for its first two digests, once each.
-    fn count(&mut self, ballot: Ballot) -> Verdict {
-        let before = self.of(ballot.0);
-        if before.len() == 2 || before.iter().any(|earlier| earlier.1 == ballot.1) {
-            return Verdict::Duplicate;
+    fn count(&mut self, vote: Commit) -> Verdict {
+        let before = self.such_that(&|earlier| earlier.by == vote.by);
+        if before.len() == 2 || before.contains(&vote) {
+            return Verdict::Rejected(MessageError::Duplicate);
         }
-        self.0.push(ballot);
+        let place = self.such_that(&|earlier| earlier.by <= vote.by).len();
+        self.0.insert(place, vote);
         before.first().map_or(Verdict::First, |earlier| Verdict::Conflicting(*earlier))
     }
 }
 
-fn ballot(vote: &Verified<Signed<Commit>>) -> Ballot {
-    let Commit { digest, by, .. } = vote.body;
-    (by.0, digest.0[0])
-}
-
 fn compare(tally: &Tally<Commit>, reference: &Reference) {
-    for letter in 0..5 {
-        let digest = Digest([letter; 32]);
-        let mut expected: Vec<Ballot> =
-            reference.0.iter().filter(|ballot| ballot.1 == letter).copied().collect();
-        expected.sort_unstable();
-        let matching: Vec<Ballot> = tally.matching(digest).map(ballot).collect();
-        assert_eq!(matching, expected, "one vote of each replica, in order");
+    let authors =
+        |votes: &[Commit]| -> Vec<ReplicaId> { votes.iter().map(|vote| vote.by).collect() };
+    let mut digests = Vec::new();
+    for digest in DIGESTS {
+        let matching = reference.such_that(&|vote| vote.digest == digest);
+        if !matching.is_empty() {
+            digests.push(digest);
+        }
+        assert!(tally.matching(digest).map(|vote| vote.body).eq(matching), "{reference:?}");
+        let others = reference.such_that(&|vote| vote.digest != digest);
+        assert!(tally.voters_except(Some(digest)).eq(authors(&others)), "{reference:?}");
     }
-    for replica in 0..5 {
-        let expected = reference.of(replica).first().copied();
-        assert_eq!(tally.vote_of(ReplicaId(replica)).map(ballot), expected);
+    for replica in REPLICAS {
+        let first = reference.such_that(&|vote| vote.by == replica).first().copied();
+        assert_eq!(tally.vote_of(replica).map(|vote| vote.body), first, "{reference:?}");
     }
-    let mut letters: Vec<u8> = reference.0.iter().map(|ballot| ballot.1).collect();
-    letters.sort_unstable();
-    letters.dedup();
-    let digests: Vec<u8> = tally.digests().map(|digest| digest.0[0]).collect();
-    assert_eq!(digests, letters);
-    assert_eq!(tally.held(), reference.0.len());
-    assert!(tally.held() <= 2 * 4);
+    assert!(tally.digests().eq(digests), "{reference:?}");
+    assert!(tally.bodies().eq(&reference.0), "{reference:?}");
+    assert!(tally.voters().eq(authors(&reference.0)), "{reference:?}");
+    assert!(tally.voters_except(None).eq(authors(&reference.0)), "{reference:?}");
+    assert_eq!(tally.held(), reference.0.len(), "{reference:?}");
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(150))]
-
-    /// B1, B2
-    #[test]
-    fn tally_matches_reference_implementation(
-        ballots in prop::collection::vec((0u16..4, 1u8..4), 0..40),
-    ) {
-        let mut tally = Tally::default();
-        let mut reference = Reference::default();
-        for cast in ballots {
-            let verdict = match tally.count(vote(cast)) {
+/// Tries each vote in this state, and continues from each state that has not been seen yet.
+fn explore(tally: &Tally<Commit>, reference: &Reference, seen: &mut BTreeSet<Reference>) {
+    compare(tally, reference);
+    if !seen.insert(reference.clone()) {
+        return;
+    }
+    for by in REPLICAS {
+        for digest in DIGESTS {
+            let vote = vote(by, digest);
+            let mut tally = tally.clone();
+            let mut reference = reference.clone();
+            let expected = reference.count(vote.body);
+            let verdict = match tally.count(vote) {
                 Ok(Counted::First) => Verdict::First,
-                Ok(Counted::Conflicting(earlier)) => Verdict::Conflicting(ballot(&earlier)),
-                Err(reject) => {
-                    assert_eq!(reject, MessageError::Duplicate);
-                    Verdict::Duplicate
-                }
+                Ok(Counted::Conflicting(earlier)) => Verdict::Conflicting(earlier.body),
+                Err(error) => Verdict::Rejected(error),
             };
-            prop_assert_eq!(verdict, reference.count(cast));
-            compare(&tally, &reference);
+            assert_eq!(verdict, expected, "{by:?} votes for {digest:?}: {reference:?}");
+            explore(&tally, &reference, seen);
         }
     }
+}
+
+/// B1, B2
+#[test]
+fn tally_matches_reference_implementation() {
+    let mut seen = BTreeSet::new();
+    explore(&Tally::default(), &Reference::default(), &mut seen);
+
+    // Each of the three replicas has cast no vote, one of three, or one of six ordered pairs.
+    assert_eq!(seen.len(), 10 * 10 * 10);
 }
 
 /// B1: sending first gains a faulty replica nothing, and a third vote is ignored.
 #[test]
 fn conflicting_votes_both_count_and_are_evidence() {
     let mut tally = Tally::default();
-    let one = vote((1, 1));
-    let other = vote((1, 2));
+    let one = vote(ReplicaId(1), batch(1));
+    let other = vote(ReplicaId(1), batch(2));
     assert!(matches!(tally.count(one.clone()), Ok(Counted::First)));
     let Ok(Counted::Conflicting(earlier)) = tally.count(other.clone()) else {
         panic!("the replica voted for another digest before")
     };
     assert_eq!(*earlier, one);
     assert!(other.conflict(&earlier).is_some(), "conflicting votes are evidence");
-    assert!(matches!(tally.count(vote((1, 3))), Err(MessageError::Duplicate)));
+    assert!(matches!(tally.count(vote(ReplicaId(1), batch(3))), Err(MessageError::Duplicate)));
     assert_eq!(tally.held(), 2);
 }
