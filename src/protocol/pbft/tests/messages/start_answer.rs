@@ -1,7 +1,7 @@
 //! Tests of the answer to a start query, which is valid only if all its parts are (ST-4).
 
 use super::{Cluster, LIMIT, Verdict, digest, stable_of};
-use crate::{MessageError, StartAnswer};
+use crate::{MessageError, StartAnswer, Verified};
 use quorate_core::model::Model;
 use quorate_core::types::{Nonce, Seq, View};
 use quorate_core::wire;
@@ -53,4 +53,16 @@ fn rejects_start_answer_with_one_invalid_part() {
 fn rejects_start_answer_with_impossible_view() {
     assert_eq!(verdict_after(&|answer| answer.view = View(LIMIT - 1)), Ok(()));
     assert_eq!(verdict_after(&|answer| answer.view = View(LIMIT)), Err(MessageError::OutOfRange));
+}
+
+#[test]
+fn verified_start_answer_keeps_all_parts() {
+    let cluster = Cluster::of(4);
+    let answer = full_answer(&cluster);
+    let verified = answer.clone().verify(&cluster.epoch, &Model).expect("valid");
+    assert_eq!(verified.nonce, answer.nonce);
+    assert_eq!(verified.view, answer.view);
+    assert_eq!(verified.highest.map(Verified::into_inner), answer.highest);
+    assert_eq!(verified.stable.map(Verified::into_inner), answer.stable);
+    assert!(verified.held.into_iter().map(Verified::into_inner).eq(answer.held));
 }
