@@ -1,10 +1,12 @@
 //! Tests of the checks that need no state, and of the choice that a new view makes.
 //!
 //! Most files have, for each rule, a message that just keeps it and one that breaks it.
-//! `parts` tests how messages are built and taken apart.
+//! `hostile` generates the cases that nobody has thought of, and `parts` tests how messages are
+//! built and taken apart.
 
 mod certificates;
 mod evidence;
+mod hostile;
 mod new_view;
 mod parts;
 mod start_answer;
