@@ -118,7 +118,7 @@ impl<'a> OnDisk<'a> {
         epoch.unwrap_or_default()
     }
 
-    fn stable(&self) -> u64 {
+    pub(super) fn stable(&self) -> u64 {
         let stable = self.records.iter().filter_map(|record| match record {
             Record::Stable(certificate) => Some(certificate.seq().0),
             _ => None,
@@ -195,7 +195,7 @@ impl<'a> OnDisk<'a> {
     }
 
     /// Whether the replica has left a view. Its reservations for that view are deleted then.
-    fn has_left_view(&self, view: u64) -> bool {
+    pub(super) fn has_left_view(&self, view: u64) -> bool {
         self.records.iter().any(|record| match record {
             Record::NewView(new_view) => new_view.body.view.0 > view,
             Record::ViewChange(view_change) => view_change.body.view.0 > view,

@@ -32,11 +32,13 @@
 //! | `watches` | so do pages, and the events that clients accept |
 //! | `mirror` | so does what a gateway would keep and answer |
 //! | `acceptance` | clients accept only what enough members have told them |
+//! | `cases` | recognises the hard cases of the safety rules, for the coverage |
 //! | `risks` | recognises steps towards a fork, for the search |
 //! | `proof_trace` | exports the run, for the guards of the proof |
 
 mod acceptance;
 mod answers;
+mod cases;
 mod certificates;
 mod clients;
 mod decisions;
@@ -70,6 +72,7 @@ mod validity;
 mod vote_reservation;
 mod watches;
 
+pub use cases::Case;
 pub use disk::OnDisk;
 pub use ledger::Vote;
 pub use members::WEAK_KEY;
@@ -176,6 +179,7 @@ pub struct Checker {
     allows_faulty_primaries: bool,
     inspections: Inspections,
     measurements: timers::Measurements,
+    cases: cases::Cases,
     contents: Contents,
     traffic: ClientTraffic,
     replay: Replay,
@@ -211,6 +215,7 @@ impl Checker {
             allows_faulty_primaries: false,
             inspections: Inspections::default(),
             measurements: timers::Measurements::default(),
+            cases: cases::Cases::default(),
             contents: Contents::default(),
             traffic: ClientTraffic::default(),
             replay,

@@ -19,6 +19,7 @@ impl Checker {
             self.check_votes_written(id, effects.messages(), effects.records(), epoch.number());
             // Uses the reservation from before this step.
             self.check_abdications(id, effects.notices());
+            self.find_cases_in_step(id, replica, effects);
         }
         self.record_votes(id, effects.messages());
         if self.roster.honest.contains(&id) {

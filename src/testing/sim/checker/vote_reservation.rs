@@ -70,6 +70,7 @@ impl Checker {
     /// A primary that proposed all reserved numbers has no reservation left.
     pub fn record_restored_log(&mut self, id: ReplicaId, records: &[Record]) {
         self.export_restart(id, records);
+        self.find_cases_in_log(id, records);
         let views = records.iter().filter_map(|record| match record {
             Record::NewView(new_view) => Some(new_view.body.view.0),
             Record::ViewChange(view_change) => Some(view_change.body.view.0),

@@ -307,6 +307,9 @@ impl Simulate {
             return say!("{}", show::as_json(sum, shrunk, missing, &command, &failed));
         }
         say!("{}\n\n{}\n", show::coverage(sum), show::totals(sum));
+        if let Some(cases) = show::cases(sum) {
+            say!("{cases}\n");
+        }
         if let Some((wait, schedule)) = &sum.longest_wait {
             say!("the longest wait within the bound was {wait}: {}", self.command(schedule));
         }

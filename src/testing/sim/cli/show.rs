@@ -21,6 +21,9 @@ const GROUPS: [(&str, &str); 9] = [
     ("", "clients"),
 ];
 
+/// The prefix of the hard cases, which have their own table.
+const CASE: &str = "case ";
+
 /// The totals of all runs, in one line.
 pub fn totals(sum: &Sum) -> String {
     format!(
@@ -44,7 +47,7 @@ pub fn coverage(sum: &Sum) -> String {
     for (index, (prefix, group)) in GROUPS.iter().enumerate() {
         let mut name = *group;
         for (item, count) in &sum.coverage.0 {
-            if group_of(item) == Some(index) {
+            if group_of(item) == Some(index) && !item.starts_with(CASE) {
                 table.add_row([
                     name,
                     item.strip_prefix(prefix).unwrap_or(item),
@@ -58,6 +61,19 @@ pub fn coverage(sum: &Sum) -> String {
         column.set_cell_alignment(CellAlignment::Right);
     }
     table.to_string()
+}
+
+/// How many runs have reached each hard case of the safety rules; none if no run has reached any.
+pub fn cases(sum: &Sum) -> Option<String> {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(["HARD CASE", "RUNS"]);
+    for (item, count) in &sum.coverage.0 {
+        if let Some(case) = item.strip_prefix(CASE) {
+            table.add_row([case, &count.to_string()]);
+        }
+    }
+    table.column_mut(1)?.set_cell_alignment(CellAlignment::Right);
+    (!table.is_empty()).then(|| table.to_string())
 }
 
 /// A failed run: its last events, its plan, the violated invariant and the command to repeat it.

@@ -84,6 +84,9 @@ impl Host for Observer<'_> {
                     byzantine.hear(message);
                     behaviour.on_receive(byzantine, message);
                 }
+                if let VerifiedPeerMessage::Propose(proposal, _) = &**message {
+                    self.checker.find_cases_in_proposal(self.id, *epoch, &proposal.body);
+                }
                 if let VerifiedPeerMessage::StartAnswer(answer) = &**message
                     && *epoch == replica.epoch().number()
                 {

@@ -84,6 +84,9 @@ impl World {
         }
         self.checker.check_executed_once();
         self.coverage.merge(self.checker.session_events());
+        for case in self.checker.reached_cases() {
+            self.coverage.count_once(&case.name());
+        }
         let undecided = self.checker.judge_histories();
         if undecided > 0 {
             self.coverage.add("history too large to judge", undecided);
