@@ -58,6 +58,8 @@ pub struct Options {
     /// Gives some replicas a release that executes an operation differently. Some seeds do so
     /// anyway.
     pub bad_release: bool,
+    /// Replaces all faults by several views in a row that end halfway. Some seeds do so anyway.
+    pub halfway: bool,
     /// Whether to run a directed schedule. With hostile parties, it consists of their moves.
     pub directed: bool,
     /// Whether the directed schedule restarts replicas while their votes are open.
@@ -73,6 +75,7 @@ impl Options {
             && !self.hostile_party
             && !self.large_cluster
             && !self.bad_release
+            && !self.halfway
             && self.control.is_none()
             && self.behaviour.is_none()
             && self.link_mbits.is_none()

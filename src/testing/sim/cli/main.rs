@@ -107,6 +107,10 @@ struct Simulate {
     /// Upgrade some replicas to a release that executes an operation differently
     #[arg(long, conflicts_with_all = ["search", "schedule", "control", "link_mbits", "hostile_party"])]
     bad_release: bool,
+    /// Instead of random faults: several views in a row that end halfway, with restarts
+    #[arg(long, conflicts_with_all = ["search", "schedule", "control", "link_mbits"])]
+    #[arg(conflicts_with_all = ["hostile_party", "large_cluster", "bad_release"])]
+    halfway: bool,
     /// Print every event of the run
     #[arg(long, requires = "single")]
     trace: bool,
@@ -258,6 +262,7 @@ impl Simulate {
             worst_case: self.worst_case,
             large_cluster: self.large_cluster,
             bad_release: self.bad_release,
+            halfway: self.halfway,
             proof_trace: self.proof_trace.is_some(),
             restarts: self.restarts,
             control: self.control.map(|assumption| match assumption {
@@ -346,6 +351,9 @@ impl Simulate {
         }
         if self.bad_release {
             command += " --bad-release";
+        }
+        if self.halfway {
+            command += " --halfway";
         }
         if let Some(mbits) = self.link_mbits {
             command += &format!(" --link-mbits {mbits}");

@@ -31,10 +31,32 @@ const RECOVERING: u64 = 250;
 const SEPARATING: u64 = 400;
 
 /// Time at which everything heals at the latest.
-const LATEST_HEALING: Instant = Instant(20_000_000);
+pub(super) const LATEST_HEALING: Instant = Instant(20_000_000);
 
 /// Turns a plan into a directed schedule.
 pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
+    shorten(random, plan);
+    plan.focus = [any_replica(random, plan), any_replica(random, plan)];
+    plan.heals_at = LATEST_HEALING;
+    for _ in 0..random.between(2, 6) {
+        let phase = draw_phase(random, plan);
+        plan.phases.push(phase);
+    }
+    if random.in_thousand(MOVING) {
+        add_moving_fault(random, plan);
+    }
+    plan.isolates_recovering = random.in_thousand(500);
+    if random.in_thousand(RECOVERING) {
+        prepend_recovery(random, plan);
+    }
+    if random.in_thousand(INTERRUPTED) {
+        let replica = focused_replica(random, plan);
+        add_interrupted_recovery(random, plan, replica, Span::milliseconds(300));
+    }
+}
+
+/// Removes the random faults of a plan, and makes its cluster small and its timers short.
+pub(super) fn shorten(random: &mut Random, plan: &mut Plan) {
     plan.replicas = 4;
     plan.clients = u32::try_from(random.between(1, 3)).unwrap_or(1);
     plan.operations = random.between(4, 24) / u64::from(plan.clients) + 2;
@@ -64,23 +86,6 @@ pub(super) fn direct(random: &mut Random, plan: &mut Plan) {
     settings.term = Span::milliseconds(one_of(random, &[300, 4_000, 4_000, 4_000]));
     settings.batching_delay = Span(0);
     settings.pipeline = random.between(2, 8);
-    plan.focus = [any_replica(random, plan), any_replica(random, plan)];
-    plan.heals_at = LATEST_HEALING;
-    for _ in 0..random.between(2, 6) {
-        let phase = draw_phase(random, plan);
-        plan.phases.push(phase);
-    }
-    if random.in_thousand(MOVING) {
-        add_moving_fault(random, plan);
-    }
-    plan.isolates_recovering = random.in_thousand(500);
-    if random.in_thousand(RECOVERING) {
-        prepend_recovery(random, plan);
-    }
-    if random.in_thousand(INTERRUPTED) {
-        let replica = focused_replica(random, plan);
-        add_interrupted_recovery(random, plan, replica, Span::milliseconds(300));
-    }
 }
 
 /// Adds phases around a recovery. One replica is set apart before the recovery, and one near its

@@ -9,6 +9,7 @@ mod costs;
 mod direct;
 mod draw;
 mod fault;
+mod halfway;
 mod hostile_party;
 mod large_cluster;
 mod moves;
@@ -200,8 +201,8 @@ pub struct Plan {
     pub authority: Option<Authority>,
     /// The two replicas that most faults and rules of a directed schedule name.
     pub focus: [ReplicaId; 2],
-    /// Phases of a directed schedule; empty for a random one. Everything heals after the last
-    /// phase.
+    /// Phases of a directed schedule, or of views that end halfway; empty for random faults.
+    /// Everything heals after the last phase.
     pub phases: Vec<Phase>,
     /// Whether a replica that lost data misses all ordering messages until its recovery ends.
     pub isolates_recovering: bool,
@@ -227,6 +228,10 @@ impl Plan {
         let mut plan = draw::plan(&mut random, options);
         if large_cluster::is_selected(options) {
             large_cluster::draw(&mut random, &mut plan, options);
+            return plan;
+        }
+        if halfway::is_selected(options) {
+            halfway::draw(&mut random, &mut plan, options);
             return plan;
         }
         if options.hostile_party && options.directed {

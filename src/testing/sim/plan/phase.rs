@@ -104,6 +104,8 @@ pub enum Numbers {
     All,
     /// Numbers that are higher by more than this.
     Above(u64),
+    /// Numbers that are higher by at most this, and all lower ones.
+    UpTo(u64),
     /// Numbers of checkpoints.
     OfCheckpoints,
 }
@@ -165,8 +167,8 @@ pub enum Event {
     ExecutesCheckpoint,
     /// A replica executes the last number but one of an epoch.
     NearsEpochEnd,
-    /// A replica executes the number before the last window of an epoch. Only runs with two
-    /// releases have this event.
+    /// A replica executes the number before the last window of an epoch. Only runs with a phase
+    /// that waits for this event have it.
     EntersLastWindow,
     /// A checkpoint becomes stable at a replica.
     Stable,
@@ -329,6 +331,7 @@ impl ActiveRule {
         match self.rule.numbers {
             Numbers::All => true,
             Numbers::Above(distance) => seq.is_some_and(|seq| seq > self.executed.plus(distance)),
+            Numbers::UpTo(distance) => seq.is_some_and(|seq| seq <= self.executed.plus(distance)),
             Numbers::OfCheckpoints => seq.is_some_and(|seq| seq.0.is_multiple_of(self.interval)),
         }
     }

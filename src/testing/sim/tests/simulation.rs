@@ -5,6 +5,7 @@
 use quorate_byzantine::behaviours;
 use quorate_core::types::{Instant, ReplicaId, Span};
 use quorate_sim as sim;
+use quorate_sim::checker::Case;
 use quorate_sim::plan::{Action, Age, Fault, Kind, Link, Move, ReplicaSet};
 use quorate_sim::search::Search;
 use quorate_sim::world::Wait;
@@ -184,6 +185,17 @@ fn split_clusters_continue_with_one_release() {
     let survivors = (1..20).map(options).map(run).filter(has_survived);
 
     assert_eq!(survivors.take(2).count(), 2);
+}
+
+/// VC-9: only a sweep of 300 seeds requires this coverage, and few people run one before a commit.
+#[test]
+fn views_that_end_halfway_leave_rival_certificates() {
+    for replicas in [Some(4), Some(7)] {
+        let options = |seed| Options { seed, replicas, halfway: true, ..Options::default() };
+        let mut reports = (1..10).map(options).map(run);
+        let rivals = Case::RivalCertificates.name();
+        assert!(reports.any(|report| report.coverage.0.contains_key(&rivals)));
+    }
 }
 
 /// M-4

@@ -160,7 +160,8 @@ impl World {
         if seq.0.is_multiple_of(interval) {
             self.trigger(Event::ExecutesCheckpoint, by);
             let end = self.checker.model().end_of(self.latest_epoch);
-            if self.plan.target_release.is_some()
+            let is_awaited = |phase: &Phase| phase.ends.event == Event::EntersLastWindow;
+            if self.plan.phases.iter().any(is_awaited)
                 && end == Some(seq.0 + self.plan.parameters.window)
             {
                 self.trigger(Event::EntersLastWindow, by);
