@@ -196,7 +196,8 @@ def simulate(number, limit, *arguments):
     )
     output = result.stdout.decode(errors="replace")
     found = re.findall(r"^(?:seed|schedule) [\d.]+(?: violates |: a replica panicked).*", output, re.MULTILINE)
-    if result.returncode == 0:
+    # With 13, all invariants held and only coverage is missing, which does not expose a bug.
+    if result.returncode in (0, 13):
         return None
     if result.returncode == 2:
         print(f"{output}\nthe simulator refuses the arguments {arguments}", file=sys.stderr)
