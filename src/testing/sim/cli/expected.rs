@@ -4,10 +4,45 @@
 
 use quorate_byzantine::behaviours;
 use quorate_sim::Coverage;
+use quorate_sim::checker::Case;
 use quorate_sim::plan::{CLIENT_ATTACKS, CRASH_POINTS};
 
 /// Number of seeds after which all items are expected.
-pub const ENOUGH_SEEDS: u64 = 10_000;
+const ENOUGH_SEEDS: u64 = 10_000;
+
+/// Number of seeds after which the frequent cases are expected. CI runs this many.
+const SHORT_SWEEP: u64 = 300;
+
+/// At least one in this many runs must have a new-view with rival certificates. Agreement rests on
+/// that choice, and a mistake in it may show only for one kind of rivals.
+const RIVALS_EVERY: u64 = 10;
+
+/// The cases that a short sweep must reach. CI draws new seeds whenever the code changes, so a case
+/// belongs here only if it occurs in at least 12 of 300 runs on average. A sweep then misses it by
+/// chance less than once in 100,000 times.
+const FREQUENT_CASES: &[Case] = &[
+    Case::NullBatchWins,
+    Case::NullBatchLoses,
+    Case::DecidedBatchWins,
+    Case::RivalsWithDifferentCheckpoints,
+    Case::DecisionKnownOnlyToClient,
+    Case::CheckpointAboveState,
+    Case::ChosenAboveWindow,
+    Case::ViewNotAskedFor,
+    Case::TwoNewViews,
+    Case::ChosenAtEndOfEpoch,
+    Case::CommitRuledOut,
+    Case::TentativeReplyRuledOut,
+    Case::RestartInViewChange,
+    Case::RestartWithRuledOutCertificate,
+    Case::RestartWithLostVote,
+    Case::ChosenBatchInReservedRange,
+    Case::CommitAfterAbstaining,
+    Case::ConflictingProposalAfterRestart,
+];
+
+/// The cases that only a long sweep must reach.
+const RARE_CASES: &[Case] = &[Case::RivalsAtEndOfEpoch, Case::SingleCertificateOfDecision];
 
 const FAULTS: &[&str] = &[
     "AssumeSlowLinks",
@@ -238,8 +273,8 @@ const REJECTS: &[&str] = &[
     "WrongRole",
 ];
 
-/// All expected items, by their names in the coverage.
-pub fn expected() -> Vec<String> {
+/// The items that a long sweep must reach besides the frequent cases, by their names in the coverage.
+fn expected() -> Vec<String> {
     let prefixed = |prefix: &'static str, names: &'static [&'static str]| {
         names.iter().map(move |name| format!("{prefix} {name}"))
     };
@@ -251,6 +286,7 @@ pub fn expected() -> Vec<String> {
         .chain(CRASH_POINTS.iter().map(|moment| format!("fault crash at {moment:?}")))
         .chain(CLIENT_ATTACKS.iter().map(|hostility| format!("hostile client {hostility:?}")))
         .chain(prefixed("run", RUNS))
+        .chain(RARE_CASES.iter().map(|case| case.name()))
         .chain(prefixed("proposal", PROPOSALS))
         .chain(prefixed("refusal", REFUSALS))
         .chain(prefixed("change request", CHANGE_REQUESTS))
@@ -263,6 +299,55 @@ pub fn expected() -> Vec<String> {
         .collect()
 }
 
-pub fn missing(coverage: &Coverage) -> Vec<String> {
-    expected().into_iter().filter(|item| !coverage.0.contains_key(item)).collect()
+/// Returns what this many runs should have reached, and did not.
+pub fn missing(coverage: &Coverage, runs: u64) -> Vec<String> {
+    if runs < SHORT_SWEEP {
+        return Vec::new();
+    }
+    let mut missing = Vec::from_iter(FREQUENT_CASES.iter().map(|case| case.name()));
+    if runs >= ENOUGH_SEEDS {
+        missing.extend(expected());
+    }
+    missing.retain(|item| !coverage.0.contains_key(item));
+
+    let rivals = Case::RivalCertificates.name();
+    let needed = runs.div_ceil(RIVALS_EVERY);
+    let reached = coverage.0.get(&rivals).copied().unwrap_or_default();
+    if reached < needed {
+        missing.push(format!("{rivals} (in {reached} runs, but {needed} are required)"));
+    }
+    missing
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frequent_cases_with_rivals(runs_with_rivals: u64) -> Coverage {
+        let mut coverage = Coverage::default();
+        for case in FREQUENT_CASES {
+            coverage.count(&case.name());
+        }
+        coverage.add(&Case::RivalCertificates.name(), runs_with_rivals);
+        coverage
+    }
+
+    #[test]
+    fn tenth_of_a_sweep_must_have_rival_certificates() {
+        assert!(missing(&frequent_cases_with_rivals(30), 300).is_empty());
+        assert_eq!(
+            missing(&frequent_cases_with_rivals(29), 300),
+            ["case RivalCertificates (in 29 runs, but 30 are required)"]
+        );
+    }
+
+    #[test]
+    fn longer_sweeps_must_reach_more() {
+        let mut coverage = frequent_cases_with_rivals(1_000);
+        coverage.0.remove(&Case::NullBatchWins.name());
+
+        assert!(missing(&coverage, 299).is_empty());
+        assert_eq!(missing(&coverage, 300), [Case::NullBatchWins.name()]);
+        assert!(missing(&coverage, 10_000).contains(&Case::RivalsAtEndOfEpoch.name()));
+    }
 }

@@ -61,7 +61,7 @@ const MISSING_COVERAGE: u8 = 13;
   quorate-sim --seeds 0..1000 -o json | jq .coverage
 
 Exit codes: 0 all invariants held, 2 usage, 7 cannot write the file, 10 safety violated,
-11 no progress, 12 panic, 13 expected coverage is missing after 10,000 seeds")]
+11 no progress, 12 panic, 13 expected coverage is missing after 300 seeds or more")]
 struct Simulate {
     /// Run one seed
     #[arg(long, value_name = "N", group = "single", conflicts_with = "seeds")]
@@ -182,8 +182,9 @@ impl Simulate {
         let shrunk =
             sum.failure.as_ref().filter(|_| self.shrink).and_then(|failure| self.shrink(failure));
         let is_random = self.options(0).is_left_to_the_seed() && self.search.is_none();
-        let is_complete = is_random && sum.runs >= expected::ENOUGH_SEEDS;
-        let missing = if is_complete { expected::missing(&sum.coverage) } else { vec![] };
+        // The expected coverage is that of the usual mix of cluster sizes.
+        let is_usual = is_random && self.replicas.is_none();
+        let missing = if is_usual { expected::missing(&sum.coverage, sum.runs) } else { vec![] };
         self.print(&sum, shrunk.as_ref(), &missing);
         if let Some(path) = &self.html
             && let Err(error) = self.draw(&sum, path)
@@ -326,7 +327,7 @@ impl Simulate {
             say!("{}", show::shrunk(shrunk));
         }
         if !missing.is_empty() {
-            say!("{}", show::missing_coverage(missing));
+            say!("{}", show::missing_coverage(sum, missing));
         }
         for (command, cause) in failed {
             say!("FAILED {command}: {cause}");

@@ -1,6 +1,5 @@
 //! Formats the results as text and as a JSON object with stable names.
 
-use super::expected;
 use super::runs::{Failure, How, Sum};
 use comfy_table::{CellAlignment, Table, presets};
 use quorate_sim::Report;
@@ -179,10 +178,11 @@ pub fn as_json(
     serde_json::to_string_pretty(&summary).expect("all keys are strings")
 }
 
-pub fn missing_coverage(missing: &[String]) -> String {
+pub fn missing_coverage(sum: &Sum, missing: &[String]) -> String {
     format!(
-        "expected coverage is missing after {} seeds or more: {}",
-        expected::ENOUGH_SEEDS,
+        "expected coverage is missing after {} seeds: {}\n\
+         The runs no longer reach these items, so adapt their plans in src/testing/sim/plan.",
+        sum.runs,
         missing.join(", ")
     )
 }
