@@ -14,9 +14,13 @@ fn checksum(key: &[u8; 32], statement: &[u8]) -> Signature {
         lanes[0] = (lanes[0] ^ word).wrapping_mul(0xff51_afd7_ed55_8ccd).rotate_left(29);
         lanes[1] = (lanes[1].wrapping_add(word)).wrapping_mul(0xc4ce_b9fe_1a85_ec53) ^ lanes[0];
     };
-    for chunk in key.chunks(8).chain(statement.chunks(8)) {
+    let (words, rest) = statement.as_chunks();
+    for word in key.as_chunks().0.iter().chain(words) {
+        mix(u64::from_le_bytes(*word));
+    }
+    if !rest.is_empty() {
         let mut word = [0; 8];
-        word[..chunk.len()].copy_from_slice(chunk);
+        word[..rest.len()].copy_from_slice(rest);
         mix(u64::from_le_bytes(word));
     }
     mix(statement.len() as u64);
