@@ -1,12 +1,15 @@
 //! The algorithm alone. `tests/protocol` and the simulator test it inside a whole replica.
 
+mod checkpoints;
 mod clusters;
 mod messages;
 mod normal_case;
 mod reference;
+mod restart;
 mod solo;
 mod tally;
 mod view_change;
+mod vote_reservation;
 
 use crate::{Agreement, AgreementOptions, EpochContext, Message};
 use crate::{CheckpointCertificate, CommitCertificate, Endorsement, PreparedCertificate};

@@ -1,8 +1,8 @@
 //! The three phases, and the window.
 
 use super::solo::Solo;
-use crate::{Evidence, MessageError};
-use quorate_core::types::Seq;
+use crate::{Admission, Event, Evidence, MessageError};
+use quorate_core::types::{Seq, View};
 
 /// NC-4.
 #[test]
@@ -125,4 +125,87 @@ fn old_checkpoint_and_the_last_one_do_not_move_the_window() {
         solo.make_stable(seq, Some(Seq(40)));
         assert_eq!(solo.agreement.stable(), Seq(16));
     }
+}
+
+/// EV-1
+#[test]
+fn conflicting_proposals_and_prepares_are_evidence() {
+    let mut solo = Solo::new(1);
+    let batch = super::batch(1);
+    let other = super::batch(2);
+    solo.propose(0, 1, batch);
+    assert!(matches!(solo.propose(0, 1, other).evidence[..], [Evidence::PrePrepare(..)]));
+    solo.prepare_from(2, 0, 1, other);
+    assert!(matches!(solo.prepare_from(2, 0, 1, batch).evidence[..], [Evidence::Prepare(..)]));
+}
+
+#[test]
+fn repeated_proposal_needs_no_second_check() {
+    let mut solo = Solo::new(1);
+    let proposal = solo.proposal(View(0), Seq(1), super::batch(1));
+    assert_eq!(solo.agreement.on_pre_prepare(&proposal), Ok(Admission::NeedsCheck));
+    assert!(matches!(solo.propose(0, 1, super::batch(1)).events[..], [Event::Accepted(_)]));
+    assert_eq!(solo.agreement.on_pre_prepare(&proposal), Ok(Admission::Accepted));
+}
+
+#[test]
+fn reports_each_vote_that_it_counts() {
+    let mut solo = Solo::new(1);
+    let batch = super::batch(1);
+    assert!(matches!(solo.prepare_from(2, 0, 1, batch).events[..], [Event::Counted(..)]));
+    assert!(matches!(solo.commit_from(2, 0, 1, batch).events[..], [Event::Counted(..)]));
+}
+
+/// A peer may send a replica's own vote back to it, and the replica's log may lack that vote.
+#[test]
+fn rejects_its_own_messages() {
+    let mut solo = Solo::new(1);
+    let batch = super::batch(1);
+    let outcomes = [
+        solo.prepare_from(1, 0, 1, batch),
+        solo.commit_from(1, 0, 1, batch),
+        solo.checkpoint_from(1, 8, batch),
+        solo.view_change_from(1, 1, &[]),
+        solo.enter(1, &[]),
+    ];
+    assert_eq!(outcomes.map(|outcome| outcome.reject), [Some(MessageError::FromSelf); 5]);
+}
+
+/// LI-1: that holds also for the votes that it keeps until a new-view arrives.
+#[test]
+fn rejects_votes_and_decisions_outside_the_window() {
+    let mut solo = Solo::new(3);
+    let batch = super::batch(1);
+    solo.make_stable(8, None);
+    for view in [0, 1] {
+        for (seq, expected) in [(8, MessageError::BelowWindow), (41, MessageError::AboveWindow)] {
+            assert_eq!(solo.prepare_from(2, view, seq, batch).reject, Some(expected));
+            assert_eq!(solo.commit_from(2, view, seq, batch).reject, Some(expected));
+            let decision = solo.committed(seq, batch);
+            assert_eq!(solo.agreement.on_commit_certificate(decision), Err(expected));
+        }
+        solo.leave_for(view + 1);
+    }
+}
+
+#[test]
+fn primary_proposes_above_all_that_is_executed_or_stable() {
+    let mut solo = Solo::new(0);
+    assert_eq!(solo.agreement.next_seq(Seq(5)), Some(Seq(6)));
+    assert_eq!(solo.agreement.next_seq(Seq(31)), Some(Seq(32)));
+    assert_eq!(solo.agreement.next_seq(Seq(32)), None);
+
+    solo.make_stable(8, None);
+    assert_eq!(solo.agreement.next_seq(Seq(0)), Some(Seq(9)));
+    solo.agreement.propose(Seq(17), super::batch(1));
+    solo.make_stable(16, None);
+    assert_eq!(solo.agreement.next_seq(Seq(0)), Some(Seq(18)));
+}
+
+#[test]
+fn listening_replica_votes_as_soon_as_it_may() {
+    let mut solo = Solo::new(1);
+    solo.reopen();
+    assert_eq!(solo.propose(0, 32, super::batch(1)).votes(), 0);
+    assert_eq!(solo.begin_voting().prepares.len(), 1);
 }
