@@ -421,7 +421,7 @@ pub const MAX_CLIENTS: Frozen<usize> = 100_000;
 pub const MAX_REPLICA_IDS: Frozen<u16> = 128;
 
 /// The members of an epoch and all quorum sizes. No other code computes quorums.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Committee {
     /// One bit for each possible replica.
     members: u128,

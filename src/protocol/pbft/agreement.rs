@@ -29,6 +29,7 @@ pub struct AgreementOptions {
 }
 
 /// One replica's part in the agreement of one epoch. [The first page](crate) explains it.
+#[cfg_attr(test, derive(Clone, Hash))]
 pub struct Agreement {
     pub(crate) id: ReplicaId,
     pub(crate) committee: Committee,
@@ -46,7 +47,7 @@ pub struct Agreement {
     pub(crate) outputs: VecDeque<Output>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Mode {
     /// The replica follows the others, and signs nothing yet.
     Listening,

@@ -9,6 +9,7 @@ use quorate_core::types::{Digest, Seq};
 use std::collections::BTreeMap;
 
 /// The certificates above the stable checkpoint.
+#[cfg_attr(test, derive(Clone, Hash))]
 pub struct Certificates {
     /// For each sequence number, the prepared certificate of the highest view (VC-5). The log has
     /// each certificate and its batch.
@@ -99,7 +100,7 @@ impl Certificates {
     }
 }
 
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 mod invariants {
     use super::*;
     use quorate_core::fields;

@@ -6,6 +6,7 @@ use crate::{Checkpoint, CheckpointCertificate, MessageError, Signed, Verified};
 use quorate_core::types::{Digest, Seq};
 use std::collections::BTreeMap;
 
+#[cfg_attr(test, derive(Clone, Hash))]
 pub(crate) struct Checkpoints {
     /// The sequence number of the stable checkpoint.
     stable: Seq,
@@ -218,7 +219,7 @@ impl Agreement {
     }
 }
 
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 mod invariants {
     use super::*;
     use quorate_core::fields;

@@ -134,10 +134,24 @@
 #![doc = include_str!("example.rs")]
 //! ```
 //!
-//! # The proof, and where to find its steps
+//! # Why we believe it
 //!
-//! `tests/search/proof` proves with Z3 that these actions never decide two batches for one number.
-//! Comments cite the rules of `docs/spec` by numbers such as `VC-4`. Read the files in this order.
+//! Three checks complement each other, because each is blind where another one sees.
+//!
+//! | check | what it examines | how much | what it leaves out |
+//! | --- | --- | --- | --- |
+//! | the **proof** | the rules, as a specification in Z3 | any number of replicas, views and crashes | the code, and progress |
+//! | the **search** | this crate, with its real checks | all schedules of four replicas, one of them faulty, within small scopes and some reductions | more than two numbers or four views, the caller, and progress |
+//! | the **simulator** | whole replicas and their clients, with timers, disks and epochs | random schedules of up to 16 replicas | the cases that its runs don't reach |
+//!
+//! The search is part of this crate's tests. The file `tests/search/mod.rs` says exactly which
+//! schedules it covers. The proof and the simulator are described in `docs/spec/proof.md`.
+//!
+//! # Where to find the steps of the proof
+//!
+//! The proof in `tests/search/proof`, at the top of the repository, shows that the following
+//! actions never decide two batches for one number. Comments cite the rules of `docs/spec` by
+//! numbers such as `VC-4`. Read the files in this order.
 //!
 //! | file | action of the proof | function |
 //! | --- | --- | --- |
@@ -189,7 +203,7 @@
 mod agreement;
 mod certificates;
 mod checkpoints;
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 mod invariants;
 mod messages;
 pub mod new_view;

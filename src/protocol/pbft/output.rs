@@ -32,6 +32,7 @@ pub enum Output {
 
 /// An entry of the write-ahead log. [`restart`](crate::Agreement::restart) needs these, in order.
 #[derive(Clone, Debug)]
+#[cfg_attr(test, derive(Hash))]
 pub enum Record {
     /// This primary has proposed a new batch. Store the batch with it.
     PrePrepare(Verified<Signed<PrePrepare>>),
@@ -59,6 +60,7 @@ pub enum Record {
 /// A signed message of this replica. The network may lose, repeat and reorder it.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "each variant is described with its body")]
+#[cfg_attr(test, derive(Hash))]
 pub enum Message {
     PrePrepare(Verified<Signed<PrePrepare>>),
     Prepare(Verified<Signed<Prepare>>),

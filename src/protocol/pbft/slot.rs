@@ -10,6 +10,7 @@ use quorate_core::types::{Committee, Digest, Seq, View};
 
 /// The proposal and the votes for one sequence number in the current view.
 #[derive(Clone, Default, Debug)]
+#[cfg_attr(test, derive(Hash))]
 pub struct Slot {
     pub(crate) proposal: Option<Verified<Signed<PrePrepare>>>,
     pub(crate) prepares: Tally<Prepare>,
@@ -73,7 +74,7 @@ impl Slot {
     }
 }
 
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 mod invariants {
     use super::*;
     use quorate_core::fields;

@@ -12,6 +12,7 @@ const MAX_VOTES_PER_REPLICA: usize = 2;
 
 /// The votes for one sequence number in one view, or for one checkpoint.
 #[derive(Clone, Debug)]
+#[cfg_attr(test, derive(Hash))]
 pub struct Tally<T> {
     votes: BTreeMap<ReplicaId, Vec<Verified<Signed<T>>>>,
 }
@@ -94,7 +95,7 @@ impl<T: Vote> Tally<T> {
     }
 }
 
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 mod invariants {
     use super::*;
     use quorate_core::fields;

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Whether this replica is in its view, or still waits for the new-view.
+#[cfg_attr(test, derive(Clone, Hash))]
 enum ViewStatus {
     /// The replica has entered the view.
     Active(Active),
@@ -21,6 +22,7 @@ enum ViewStatus {
 }
 
 /// The state of the normal case in the current view.
+#[cfg_attr(test, derive(Clone, Hash))]
 struct Active {
     slots: BTreeMap<Seq, Slot>,
     /// The next sequence number that this replica proposes as primary.
@@ -39,6 +41,7 @@ impl Active {
 
 /// The state of a view change.
 #[derive(Default)]
+#[cfg_attr(test, derive(Clone, Hash))]
 struct Changing {
     /// Votes for the awaited view that arrived before its new-view. There is at most one prepare
     /// and one commit from each member for each sequence number of the window.
@@ -46,6 +49,7 @@ struct Changing {
 }
 
 /// A vote that arrived while this replica was still waiting for the new-view of its view.
+#[cfg_attr(test, derive(Clone, Hash))]
 pub(crate) enum EarlyVote {
     Prepare(Verified<Signed<Prepare>>),
     Commit(Verified<Signed<Commit>>),
@@ -55,6 +59,7 @@ pub(crate) enum EarlyVote {
 pub type EnteredView = Verified<Signed<NewView>>;
 
 /// The current view with its proposals and votes, and the view-changes for later views.
+#[cfg_attr(test, derive(Clone, Hash))]
 pub struct Views {
     id: ReplicaId,
     committee: Committee,
@@ -322,7 +327,7 @@ impl Views {
     }
 
     /// Whether this replica has sent a view-change for the current view.
-    #[cfg(feature = "testing")]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn has_asked(&self) -> bool {
         self.own_view_change().is_some_and(|own| own.body.view == self.current)
     }
@@ -350,7 +355,7 @@ impl Views {
     }
 }
 
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 mod invariants {
     use super::*;
     use quorate_core::fields;

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Signs all votes of this replica; panics rather than sign two conflicting ones.
+#[cfg_attr(test, derive(Clone))]
 pub(crate) struct VoteGuard {
     /// The id of the epoch, for which all votes are signed.
     domain: SigningDomain,
@@ -32,7 +33,7 @@ pub(crate) struct VoteGuard {
 
 /// The pre-prepares and prepares that this replica may have sent before a crash, although its log
 /// lacks them (OP-4). It does not know their digests, so it must not cast them again.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Hash)]
 pub(crate) struct UnloggedVotes {
     pub(crate) view: View,
     pub(crate) above: Seq,
@@ -109,7 +110,7 @@ impl VoteGuard {
         self.signer.is_some()
     }
 
-    #[cfg(feature = "testing")]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn lowest_open_view(&self) -> View {
         self.min_view
     }
@@ -180,7 +181,7 @@ impl VoteGuard {
     }
 }
 
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 mod invariants {
     use super::*;
     use quorate_core::fields;
@@ -198,6 +199,32 @@ mod invariants {
                 signed.len(),
                 4 * inspection.scale.window + 2,
             );
+        }
+    }
+}
+
+#[cfg(test)]
+mod fingerprint {
+    use super::*;
+    use crate::tests::search::fingerprint::hash_proof;
+    use std::hash::{Hash, Hasher};
+
+    impl Hash for VoteGuard {
+        fn hash<H: Hasher>(&self, hasher: &mut H) {
+            let VoteGuard { domain, signer, signed, min_view, unlogged } = self;
+            domain.hash(hasher);
+            signer.is_some().hash(hasher);
+            min_view.hash(hasher);
+            unlogged.hash(hasher);
+            signed.len().hash(hasher);
+            for (vote, digest) in signed {
+                vote.hash(hasher);
+                match vote.kind {
+                    // These digests cover the signatures inside the message.
+                    VoteKind::ViewChange | VoteKind::NewView => hash_proof(digest, hasher),
+                    _ => digest.hash(hasher),
+                }
+            }
         }
     }
 }

@@ -24,7 +24,7 @@ use quorate_core::types::{Seq, View};
 /// A reservation is a log record which announces that this replica may vote up to some sequence
 /// number in a view. It lets the replica send pre-prepares and prepares before they are on disk, at
 /// the price of abstaining from the reserved numbers after a crash.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Hash)]
 pub(crate) struct VoteReservation {
     /// How many sequence numbers to reserve at once.
     ahead: u64,

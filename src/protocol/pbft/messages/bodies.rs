@@ -12,7 +12,7 @@ use quorate_core::wire::List;
 pub const NULL: Frozen<Digest> = Digest([0; 32]);
 
 /// The primary proposes a batch for a sequence number.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct PrePrepare {
     /// The primary's view.
     pub view: View,
@@ -25,7 +25,7 @@ pub struct PrePrepare {
 }
 
 /// A backup accepts a pre-prepare.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct Prepare {
     /// The view of the pre-prepare.
     pub view: View,
@@ -38,7 +38,7 @@ pub struct Prepare {
 }
 
 /// A replica's commit vote, which states that it has a prepared certificate for the batch on disk.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct Commit {
     /// The view of the prepared certificate.
     pub view: View,
@@ -51,7 +51,7 @@ pub struct Commit {
 }
 
 /// A replica's state digest after executing all batches up to `seq`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct Checkpoint {
     /// The last executed sequence number.
     pub seq: Seq,

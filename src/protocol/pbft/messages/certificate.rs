@@ -65,7 +65,7 @@ pub type CommitCertificate = Certificate<CommitClaim>;
 pub type CheckpointCertificate = Certificate<CheckpointClaim>;
 
 /// A [`Commit`] without its author.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct CommitClaim {
     view: View,
     seq: Seq,
@@ -85,7 +85,7 @@ impl Claim for CommitClaim {
 }
 
 /// A [`Checkpoint`] without its author.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Encode, Decode)]
 pub struct CheckpointClaim {
     seq: Seq,
     digest: Digest,

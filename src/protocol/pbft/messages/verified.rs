@@ -91,7 +91,7 @@ pub fn verify_signatures(
 /// Other crates can get one only by that check, by signing a body themselves, or from other
 /// verified values. It says who signed a message, and that the message is well formed. It does not
 /// say that the message is true or recent: its author may be faulty, and anybody may replay it.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Verified<T>(pub(super) T);
 
 impl<T: Checkable> Verified<T> {

@@ -15,7 +15,7 @@ use quorate_core::types::{Digest, ReplicaId, Seq, View};
 use quorate_core::wire;
 
 /// Identifies a vote. A correct replica signs at most one body for each.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct VoteId {
     /// The kind of the vote.
     pub kind: VoteKind,
@@ -45,7 +45,7 @@ pub trait Vote: Signable + PartialEq {
 macro_rules! vote_kinds {
     ($($kind:ident($stored:ty), $tag:literal: |$body:ident| $view:expr, $seq:expr, $digest:expr;)*) => {
         /// The kind of a vote.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum VoteKind {$(
             #[doc = concat!("A [`", stringify!($kind), "`].")]
             $kind,

@@ -6,6 +6,7 @@ mod messages;
 mod normal_case;
 mod reference;
 mod restart;
+pub(crate) mod search;
 mod solo;
 mod tally;
 mod view_change;
