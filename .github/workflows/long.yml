@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, go, applications, tuf, endurance, packages, operators, host, releases, outside, torture, simulation, stalls, fuzzers, mutants, seeded-bugs, minimum-rust, macos, arm]
+        part: [tests, go, applications, tuf, endurance, packages, operators, host, releases, outside, torture, simulation, search, stalls, fuzzers, mutants, seeded-bugs, minimum-rust, macos, arm]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
