@@ -26,6 +26,7 @@ use copy::{Numbered, SourceCopy};
 use generate::Mutant;
 use report::{Report, Verdict, crate_of};
 use selection::Selection;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use trials::{Judge, Runner, Surveyed, Trial};
@@ -37,6 +38,7 @@ use trials::{Judge, Runner, Surveyed, Trial};
   cargo xtask mutants --diff main          the mutants in the lines that you have changed
   cargo xtask mutants --only report.txt    the survivors of an earlier run, again
   cargo xtask mutants src/protocol/kv --judges simulator
+  cargo xtask mutants src/protocol/pbft --judges crate --sample 1000
 
 Survivors do not change the exit code, because many are harmless.
 See docs/contributing/mutation-testing.md.")]
@@ -110,7 +112,16 @@ fn build_trials(
     mutants: &mut Numbered,
 ) -> Result<Vec<Trial>> {
     let mut trials = Vec::new();
-    if options.judges.iter().any(|judge| *judge != Judge::Simulator) {
+    if options.judges.contains(&Judge::Crate) {
+        for directory in BTreeSet::from_iter(mutants.values().map(crate_of)) {
+            eprintln!("== build the tests of {directory}");
+            let arguments = format!("test --no-run --lib --manifest-path {directory}/Cargo.toml");
+            for program in copy.build(&arguments, mutants)?.iter().filter(|one| one.is_test) {
+                trials.extend(trials::tests_of_crate(program)?);
+            }
+        }
+    }
+    if options.judges.iter().any(|judge| ![Judge::Simulator, Judge::Crate].contains(judge)) {
         eprintln!("== build the tests");
         let programs = copy.build("test --no-run --tests", mutants)?;
         if mutants.values().any(|mutant| crate_of(mutant) == GATEWAY) {
@@ -161,7 +172,7 @@ fn try_mutant(
         let of_judge = surveyed.iter().filter(|surveyed| surveyed.trial.judge == judge);
         of_judge.filter(|surveyed| surveyed.reached.contains(&number)).collect::<Vec<_>>()
     };
-    let mut judges = vec![Judge::Simulator, Judge::Tests];
+    let mut judges = vec![Judge::Simulator, Judge::Crate, Judge::Tests];
     // Real clusters are slow, so they judge only what is outside the simulator.
     if reaching(Judge::Simulator).is_empty() {
         judges.push(Judge::Clusters);
@@ -172,7 +183,10 @@ fn try_mutant(
 
     let mut passed = Vec::new();
     for judge in judges {
-        let candidates = reaching(judge);
+        let mut candidates = reaching(judge);
+        if judge == Judge::Crate {
+            candidates.retain(|surveyed| surveyed.trial.is_in(&crate_of(mutant)));
+        }
         let chosen = within_budget(options, judge, candidates.clone());
         for surveyed in &chosen {
             if runner.catches(surveyed, number)? {
@@ -193,7 +207,7 @@ fn within_budget<'a>(
 ) -> Vec<&'a Surveyed> {
     match judge {
         Judge::Simulator => trials.truncate(options.runs_per_mutant),
-        Judge::Tests | Judge::Clusters => {
+        Judge::Crate | Judge::Tests | Judge::Clusters => {
             trials.sort_by_key(|surveyed| surveyed.duration);
             let mut spent = Duration::ZERO;
             trials.retain(|surveyed| {

@@ -79,8 +79,9 @@ fn all_mutants() -> Result<Vec<Mutant>> {
     let mut mutants = Vec::new();
     let mut only_for_tests = Vec::new();
     for file in source_files()? {
-        let is_ours =
-            !["/generated/", "/examples/", "/import/"].iter().any(|part| file.contains(part));
+        let is_ours = !["/generated/", "/examples/", "/example.rs", "/import/"]
+            .iter()
+            .any(|part| file.contains(part));
         if !file.ends_with(".rs") || !is_ours || !is_in_any(&file, &COVERED) {
             continue;
         }

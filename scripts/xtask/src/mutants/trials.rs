@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 pub enum Judge {
     /// Random runs and directed schedules
     Simulator,
+    /// Only the unit tests of the mutant's own crate, without the ignored ones
+    Crate,
     /// Unit and protocol tests
     Tests,
     /// Tests with real clusters
@@ -42,7 +44,8 @@ pub struct Surveyed {
 }
 
 /// Ignored tests that are too long to run for each mutant, or need an idle machine.
-const LEFT_OUT: [&str; 10] = [
+const LEFT_OUT: [&str; 11] = [
+    "tests::search::long::",
     "situations::",
     "tests::repair::scrub_repairs_damage_at_every_place",
     "tests::repair::start_loads_no_wrong_state",
@@ -100,6 +103,16 @@ pub fn tests(program: &Executable) -> Result<Vec<Trial>> {
     Ok(names.map(trial).collect())
 }
 
+/// One trial for each unit test that `cargo test` runs in a crate.
+pub fn tests_of_crate(program: &Executable) -> Result<Vec<Trial>> {
+    let mut trials = tests(program)?;
+    for trial in &mut trials {
+        trial.judge = Judge::Crate;
+        trial.arguments.retain(|argument| argument != "--include-ignored");
+    }
+    Ok(trials)
+}
+
 /// The scripts that run etcd's clients against the gateway, as `.ci/run` does.
 pub fn etcd_scripts(copy: &SourceCopy) -> Vec<Trial> {
     let trial = |script: &str, arguments: &str| Trial {
@@ -113,6 +126,13 @@ pub fn etcd_scripts(copy: &SourceCopy) -> Vec<Trial> {
         trial("tests/external/etcd/run.sh", "--without-import 1000 77"),
         trial("tests/go/run.sh", "--short"),
     ]
+}
+
+impl Trial {
+    /// Whether the trial is a test of the crate in this directory of the repository.
+    pub fn is_in(&self, directory: &str) -> bool {
+        self.directory.ends_with(directory)
+    }
 }
 
 /// Runs trials one after another. Several runners work at the same time.
