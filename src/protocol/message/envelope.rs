@@ -225,7 +225,8 @@ pub struct StatusMessage {
     pub slots: List<SlotStatus>,
     /// The replicas whose view-changes for this view the sender has.
     pub view_changes: List<ReplicaId>,
-    /// Whether the sender asks to be skipped when the role of primary rotates to it (VC-22).
+    /// We send this flag as false, and ignore it. With it, a replica of release 0.8 could ask to be
+    /// passed over as the primary.
     pub declines: bool,
     /// Whether the sender has so much unsaved state that writing the epoch's final checkpoint would
     /// take a long time. An ending epoch is filled up with empty batches, and the primary proposes

@@ -8,7 +8,7 @@ use crate::core::Core;
 use crate::mempool::Mempool;
 use crate::serve::reads::Reads;
 use crate::sync::Synchroniser;
-use crate::watchdog::{Surroundings, next_view};
+use crate::watchdog::Surroundings;
 use crate::{Notice, Record, Replica, To, ViewChangeReason};
 #[cfg(feature = "testing")]
 use quorate_core::types::Span;
@@ -42,12 +42,6 @@ impl Replica {
         self.watchdog.complaint_due(&self.surroundings(), &self.core).map(|(due, _)| due)
     }
 
-    /// Returns the view that this replica would want if it complained now. That is normally the
-    /// next view, but we skip the views of replicas that have declined to be the primary (VC-22).
-    pub fn next_view(&self) -> View {
-        next_view(self.sync.peers(), &self.core)
-    }
-
     /// Runs the watchdog's timers, and complains about the current view if one of them has expired.
     pub(crate) fn tick_watchdog(&mut self) {
         self.update_empty_batch_timer();
@@ -64,7 +58,7 @@ impl Replica {
         self.watchdog.on_tick(&seen, &self.core);
         let complaint = self.watchdog.complaint_due(&self.surroundings(), &self.core);
         let Some((_, why)) = complaint.filter(|(due, _)| *due <= now) else { return };
-        self.complain(self.next_view(), why);
+        self.complain(self.view().next(), why);
         self.process_complaints();
     }
 

@@ -139,14 +139,6 @@ impl Peers {
         statuses.filter(|status| status.has_much_to_save).count()
     }
 
-    /// Whether a member declines its turn as the primary (VC-22).
-    pub(crate) fn declines(&self, member: ReplicaId) -> bool {
-        self.peers
-            .get(&member)
-            .and_then(|peer| peer.status.as_ref())
-            .is_some_and(|status| status.declines)
-    }
-
     // Statuses.
 
     /// Stores a peer's status, which is `None` if the peer is not a member. Returns whether we

@@ -32,8 +32,6 @@ pub struct ReplicaSettings {
     /// next one (VC-20). A term lasts at least four view-change timeouts, even if this setting is
     /// lower.
     pub term: Span,
-    /// Whether this replica declines its routine turn as the primary (VC-22).
-    pub decline_turn: bool,
     /// Interval between two status messages to all peers.
     pub status_interval: Span,
     /// Time without any data from the source of a fetch, after which another replica is asked
@@ -118,7 +116,6 @@ impl Default for ReplicaSettings {
             view_change_timeout: Span::milliseconds(1_000),
             max_view_change_timeout: None,
             term: Span::seconds(60),
-            decline_turn: false,
             status_interval: Span::milliseconds(200),
             fetch_timeout: Span::milliseconds(500),
             pipeline: 8,

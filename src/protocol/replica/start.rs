@@ -445,7 +445,7 @@ impl Replica {
         // so before the crash. It then resigns at once, or the cluster would stand still until the
         // backups time out (OP-5).
         if self.core.agreement.must_resign(self.executed()) {
-            self.complain(self.next_view(), ViewChangeReason::CannotPropose);
+            self.complain(self.view().next(), ViewChangeReason::CannotPropose);
         }
         self.process_complaints();
         self.due.new_view = true;

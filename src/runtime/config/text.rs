@@ -102,14 +102,19 @@ const MAX_TIME: Span = Span::seconds(366 * 24 * 60 * 60);
 /// Declares a table of settings in a file. Missing settings have their defaults, and so do the
 /// fields that the table does not list.
 ///
-/// `require_positive` refuses a zero in each setting that is declared with `> 0`.
+/// `require_positive` refuses a zero in each setting that is declared with `> 0`. A setting that no
+/// longer exists can follow `ignoring`, so that old files still load.
 #[macro_export]
 macro_rules! table {
-    ($raw:ident of $target:ty { $($field:ident: $kind:ty $(> $zero:literal)?),* $(,)? }) => {
+    (
+        $raw:ident of $target:ty { $($field:ident: $kind:ty $(> $zero:literal)?),* $(,)? }
+        $(ignoring $removed:ident)?
+    ) => {
         #[derive(serde::Deserialize)]
         #[serde(default, deny_unknown_fields)]
         struct $raw {
-            $($field: $kind),*
+            $($field: $kind,)*
+            $($removed: Option<serde::de::IgnoredAny>,)?
         }
 
         #[allow(dead_code, unused_variables)]
@@ -130,7 +135,7 @@ macro_rules! table {
         impl Default for $raw {
             fn default() -> $raw {
                 let defaults = <$target>::default();
-                $raw { $($field: defaults.$field.into()),* }
+                $raw { $($field: defaults.$field.into(),)* $($removed: None)? }
             }
         }
 

@@ -18,6 +18,10 @@ pub enum ConfigWarning {
     UnwritableData(PathBuf),
     #[error("view_change_timeout is below {0}, so a slow disk sync replaces the primary: raise it")]
     ShortTimeout(Span),
+    #[error(
+        "decline_turn is ignored, because every replica now takes its turn as the primary: remove that line"
+    )]
+    DeclineTurn,
 }
 
 quorate_core::serialize_as_text!(ConfigWarning);

@@ -50,6 +50,8 @@ pub struct ReplicaConfig {
     pub limits: ConnectionLimits,
     /// Settings of the storage.
     pub storage: StorageSettings,
+    /// Whether the file still has the setting `decline_turn` of release 0.8.
+    pub has_decline_turn: bool,
 }
 
 /// Settings of the text log.
@@ -170,11 +172,10 @@ table!(RawSettings of ReplicaSettings {
     view_change_timeout: RawSpan > 0,
     max_view_change_timeout: RawOptionalSpan,
     term: RawSpan > 0,
-    decline_turn: bool,
     fetch_timeout: RawSpan > 0,
     pipeline: u64 > 0,
     replay_bytes: RawSize > 0,
-});
+} ignoring decline_turn);
 
 table!(RawLimits of ConnectionLimits {
     max_client_connections: usize > 0,
@@ -234,6 +235,7 @@ impl ReplicaConfig {
             admin: raw.admin,
             admin_allowed_hosts: raw.admin_allowed_hosts,
             log: raw.log.into(),
+            has_decline_turn: raw.settings.decline_turn.is_some(),
             settings: raw.settings.into(),
             limits: raw.limits.into(),
             storage: raw.storage.into(),

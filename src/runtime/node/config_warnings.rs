@@ -19,6 +19,7 @@ impl ReplicaConfig {
         if self.settings.view_change_timeout < MIN_USUAL_TIMEOUT {
             warnings.push(ConfigWarning::ShortTimeout(MIN_USUAL_TIMEOUT));
         }
+        warnings.extend(self.has_decline_turn.then_some(ConfigWarning::DeclineTurn));
         warnings
     }
 }

@@ -139,7 +139,7 @@ impl StatusSources<'_> {
             next_deadline_ms: milliseconds(replica.next_deadline().since(now)),
             view_change_timer: replica.complaint_due().map(|due| TimerStatus {
                 suspected_primary: primary,
-                next_view: replica.next_view().0,
+                next_view: replica.view().next().0,
                 expires_in_ms: milliseconds(due.since(now)),
             }),
             last_view_change: self.monitor.last_view_change(now),

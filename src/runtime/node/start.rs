@@ -15,7 +15,7 @@ use super::recorder::Recorder;
 use super::report::StatusSources;
 use super::service_file::ServiceFile;
 use super::{Node, NodeBuilder, NodeError, Published, admin, lost_proofs};
-use quorate_config::{FileFollower, base_file};
+use quorate_config::{ConfigWarning, FileFollower, base_file};
 use quorate_core::crypto::{Ed25519, PublicKey, VotingSecret, ed25519_signer};
 use quorate_core::types::{Instant, Nonce, ReplicaId, Seq};
 use quorate_driver::{Host, QueueLimits, Server, require_version};
@@ -145,6 +145,9 @@ async fn assemble(
     caller: CallerResources,
 ) -> Result<AssembledNode, NodeError> {
     let NodeBuilder { config, keys, .. } = options;
+    if config.has_decline_turn {
+        tracing::warn!("{}", ConfigWarning::DeclineTurn);
+    }
     let id = config.id;
     let ledger_bytes = config.log_bytes();
     let directory = config.directory;

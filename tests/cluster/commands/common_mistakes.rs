@@ -1,7 +1,7 @@
 //! Habits from etcdctl, and advice for common mistakes.
 
 use crate::support::{
-    Cluster, expect_exit, frequent_checkpoints, quorate, replace_in_file, run_in,
+    Cluster, expect_exit, frequent_checkpoints, quorate, replace_in_file, run_in, start_processes,
 };
 use quorate_testkit::internal::admin;
 use std::fs::{self, File};
@@ -79,6 +79,19 @@ fn common_mistakes_get_advice() {
     let text = fs::read_to_string(&layout.cluster).expect("the file exists");
     fs::write(&layout.cluster, text.replacen("127.0.0.1", "10.0.0.1", 3)).expect("a writable disk");
     has(0, "config check config/cluster.toml", "warning: replica-3 has the loopback address");
+}
+
+#[test]
+fn replica_with_the_former_setting_decline_turn_starts_and_warns_once() {
+    let cluster = Cluster::create_files(frequent_checkpoints());
+    cluster.edit_replica_configs("\n[settings]\n", "\n[settings]\ndecline_turn = true\n");
+    let checked = expect_exit(&cluster.layout, 0, "config check config/replica-0.toml");
+    assert!(checked.contains("warning: decline_turn is ignored"), "{checked}");
+
+    let processes = start_processes(&cluster, &[0, 1, 2, 3]);
+    processes.expect(0, "put key value");
+    let log = fs::read_to_string(processes.log(1)).expect("a log");
+    assert_eq!(log.matches("decline_turn is ignored").count(), 1, "{log}");
 }
 
 /// A terminal would obey a cursor movement in a file, and could then show another cluster's ID.

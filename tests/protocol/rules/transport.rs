@@ -123,27 +123,6 @@ fn backup_that_takes_no_proposals_is_left_out_until_it_has() {
     assert!(reaches_r3(&mut solo));
 }
 
-/// VC-22
-#[test]
-fn complaint_passes_over_at_most_f_members_that_decline() {
-    for (decliners, expected) in
-        [(&[][..], 1), (&[1], 2), (&[1, 2, 3], 3), (&[0, 1, 2], 2), (&[2], 1)]
-    {
-        let mut solo = Solo::of(7, 6);
-        for by in decliners {
-            solo.peer(
-                *by,
-                PeerMessage::Status(StatusMessage { declines: true, ..solo.status(0, 0, 0) }),
-            );
-        }
-        solo.submit_write(0, 1);
-        assert_eq!(
-            solo.pass(Span::seconds(2)).complaints(),
-            [(expected, ViewChangeReason::Silence)]
-        );
-    }
-}
-
 /// Returns how many of 400 batches a replica executes in 20 seconds. The correct peers answer their
 /// first fetch after this delay, and replica 0 answers each one just in time.
 fn catch_up(first_delay: Span, is_attacked: bool) -> u64 {

@@ -156,7 +156,7 @@ impl Synchroniser {
             executed,
             slots,
             view_changes,
-            declines: core.settings.decline_turn,
+            declines: false,
             has_much_to_save: core.states.has_much_to_save(),
             sent: core.now,
             markers: self.deliveries.received_markers(),

@@ -454,25 +454,6 @@ impl Watchdog {
     }
 }
 
-/// Returns the view that we call for when we want to replace the primary. That is the next view
-/// whose primary has not announced that it declines the role. At most `f` replicas are passed over
-/// for that reason (VC-22).
-pub(crate) fn next_view(peers: &Peers, core: &Core) -> View {
-    let committee = core.epoch.committee();
-    let declines = |member: &ReplicaId| {
-        if *member == core.id { core.settings.decline_turn } else { peers.declines(*member) }
-    };
-    let passed_over: Vec<_> =
-        committee.replicas().filter(declines).take(committee.faults()).collect();
-    let mut view = core.views().current().next();
-    for _ in 0..passed_over.len() {
-        if passed_over.contains(&committee.primary(view)) {
-            view = view.next();
-        }
-    }
-    view
-}
-
 fn max_lag(core: &Core) -> Span {
     core.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS)
 }

@@ -37,7 +37,6 @@ pub(super) struct PrimaryChecks {
     waits: BTreeMap<ReplicaId, Wait>,
     terms: BTreeMap<ReplicaId, Term>,
     pub(super) settings: ReplicaSettings,
-    decliners: Vec<ReplicaId>,
     /// The highest view that each replica has complained for, in each epoch.
     complaints: BTreeMap<Epoch, BTreeMap<ReplicaId, u64>>,
     /// Replicas whose primaries must be kept, once the network has healed.
@@ -102,9 +101,8 @@ impl Checker {
     }
 
     /// Sets the settings of the correct replicas.
-    pub fn expect_terms(&mut self, settings: &ReplicaSettings, decliners: &[ReplicaId]) {
+    pub fn expect_terms(&mut self, settings: &ReplicaSettings) {
         self.primaries.settings = *settings;
-        self.primaries.decliners = decliners.to_vec();
     }
 
     /// Checks that a backup complains when the longest term is over (VC-20).
@@ -147,16 +145,6 @@ impl Checker {
             .collect()
     }
 
-    /// Whether a view is the next one, except for at most `f` whose primaries may have declined
-    /// (VC-22).
-    fn may_follow(&self, epoch: Epoch, left: u64, wanted: u64) -> bool {
-        let may_decline =
-            |id| self.primaries.decliners.contains(&id) || !self.roster.is_accountable(id, epoch);
-        (left + 1..=left + 1 + max_faulty(self.configuration(epoch).members.len()) as u64)
-            .contains(&wanted)
-            && (left + 1..wanted).all(|view| may_decline(self.primary(epoch, view)))
-    }
-
     /// Checks that a complaint has the reason that it claims, and records it.
     pub(super) fn check_complaint(
         &mut self,
@@ -171,7 +159,7 @@ impl Checker {
         let is_justified = match why {
             ViewChangeReason::Joined => !others.is_empty(),
             // Only a correct replica's own reason moves the view.
-            _ if !self.may_follow(epoch, left, wanted) => false,
+            _ if wanted != left + 1 => false,
             ViewChangeReason::ProvenFaulty => {
                 !self.allows_faulty_primaries && !self.roster.is_accountable(primary, epoch)
             }

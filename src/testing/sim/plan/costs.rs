@@ -17,8 +17,7 @@ const WITH_TCP: u64 = 250;
 /// Random runs with small queues, per thousand.
 const WITH_SMALL_QUEUES: u64 = 300;
 
-/// Random runs in which replicas decline their turn, per thousand.
-const WITH_DECLINERS: u64 = 200;
+/// Random runs in which files get damaged, per thousand.
 const WITH_AGEING_DISKS: u64 = 200;
 
 /// Runs with [`ClientAttack::AmplifiesReads`] at the real size of requests, per thousand. They are
@@ -117,10 +116,6 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     }
     if plan.control.is_none() && random.in_thousand(WITH_AGEING_DISKS) {
         add_damage(random, plan);
-    }
-    if random.in_thousand(WITH_DECLINERS) {
-        plan.decliners =
-            (0..plan.replicas).map(ReplicaId).filter(|_| random.in_thousand(400)).collect();
     }
     plan.faults.sort();
 }

@@ -159,8 +159,6 @@ pub struct Plan {
     pub peer_outbox: Capacity,
     /// Connections with costs, instead of the lossy network.
     pub tcp: Option<Tcp>,
-    /// The replicas that decline their turn as the primary (VC-22). There may be more than `f`.
-    pub decliners: Vec<ReplicaId>,
     /// Whether a client follows the ledger, and shares what it learns with the byzantine replicas.
     pub has_party: bool,
     /// Whether hostile parties are the only fault, so that the bounds on their share and on all

@@ -262,7 +262,7 @@ impl World {
             genesis,
             plan,
         };
-        world.checker.expect_terms(&world.plan.settings, &world.plan.decliners);
+        world.checker.expect_terms(&world.plan.settings);
         if world.plan.keeps_faulty_primaries {
             world.checker.allow_faulty_primaries();
         }

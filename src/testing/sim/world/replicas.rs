@@ -211,7 +211,6 @@ impl World {
             Err(error) => panic!("{:?} wrote invalid data: {error}", node.id),
         };
         let mut settings = self.plan.settings;
-        settings.decline_turn = self.plan.decliners.contains(&node.id);
         if self.plan.players.contains(&node.id) {
             // A hostile party chooses its own settings, and these fill a window most quickly.
             settings.eager_batches = settings.pipeline;
