@@ -340,7 +340,7 @@ pub enum ViewChangeReason {
     Stopping,
     /// The primary has complained about its own view (VC-21).
     PrimaryResigned,
-    /// The primary's connection has closed, or the next primary is down or far behind (VC-21).
+    /// The primary's connection has closed, or the next primary is down or does not vote (VC-21).
     PrimaryUnavailable,
     /// Evidence proves the primary faulty (VC-21).
     ProvenFaulty,

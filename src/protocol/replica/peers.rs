@@ -1,5 +1,5 @@
-//! What this replica has heard from the others: their statuses, and how far they lag. The
-//! synchroniser keeps this up to date, and lends it to the components that judge a peer.
+//! What this replica has heard from the others: their statuses, and when it last heard them.
+//! The synchroniser keeps this up to date, and lends it to the components that judge a peer.
 //!
 //! All of it is unsigned, and so only a hint.
 
@@ -45,8 +45,8 @@ struct Peer {
     heard: Option<Instant>,
     /// Whether the peer's connection has closed since its last message.
     is_disconnected: bool,
-    /// How far the peer is behind this replica.
-    lag: Lag,
+    /// When a status of the peer last showed that it may vote.
+    seen_voting: Instant,
     /// When this replica last answered the peer's status with checkpoint messages.
     helped: Option<Instant>,
     /// When this replica last sent the peer the certificates that prove the epoch changes up to the
@@ -104,16 +104,10 @@ impl Peers {
         self.peers.get(&peer).is_some_and(|peer| peer.is_disconnected)
     }
 
-    /// Notes the last sequence numbers that a voting peer and this replica have executed.
-    pub(crate) fn measure_lag(&mut self, from: ReplicaId, executed: Seq, own: Seq, now: Instant) {
-        self.peers.entry(from).or_default().lag.measure(executed, own, now);
-    }
-
-    /// Returns a time that shows how far the peer lags: the peer is known to have executed
-    /// everything that we had executed at that time. The result stops advancing while the peer is
-    /// down, is not allowed to vote, or is stuck (VC-21).
-    pub(crate) fn caught_up_at(&self, peer: ReplicaId) -> Instant {
-        self.peers.get(&peer).map_or(self.created, |peer| peer.lag.caught_up_at.max(self.created))
+    /// When a status of the peer last showed that it may vote. A peer that we have only just begun
+    /// to listen to gets the benefit of the doubt (VC-21).
+    pub(crate) fn seen_voting_at(&self, peer: ReplicaId) -> Instant {
+        self.peers.get(&peer).map_or(self.created, |peer| peer.seen_voting.max(self.created))
     }
 
     /// When any data of a peer last arrived.
@@ -152,6 +146,9 @@ impl Peers {
         pause: Span,
     ) -> bool {
         let peer = self.peers.entry(from).or_default();
+        if status.as_ref().is_some_and(|status| status.votes) {
+            peer.seen_voting = now;
+        }
         peer.status = status;
         let must_help = peer.helped.is_none_or(|helped| now.since(helped) >= pause);
         if must_help {
@@ -283,7 +280,7 @@ mod invariants {
         fn check_invariants(&self, _inspection: &mut Inspection) {
             fields!(_inspection, self => Peer {
                 single: status;
-                fixed: heard, is_disconnected, lag, helped, epoch_proofs_sent, new_view_due;
+                fixed: heard, is_disconnected, seen_voting, helped, epoch_proofs_sent, new_view_due;
             });
         }
     }

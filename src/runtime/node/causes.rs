@@ -88,7 +88,7 @@ pub(super) fn describe_view_change(reason: ViewChangeReason) -> (&'static str, &
         ),
         ViewChangeReason::PrimaryResigned => ("primary_resigned", "the primary has resigned"),
         ViewChangeReason::PrimaryUnavailable => {
-            ("primary_unavailable", "the primary is down or far behind")
+            ("primary_unavailable", "the primary is down or does not vote")
         }
         ViewChangeReason::ProvenFaulty => {
             ("faulty_primary", "there is evidence against the primary")

@@ -285,15 +285,34 @@ fn idle_time_does_not_count() {
 
 /// VC-21: these replicas cost no timeout, in any round.
 #[test]
-fn hand_over_passes_over_replicas_that_are_down_or_behind() {
+fn hand_over_passes_over_replicas_that_are_down_or_do_not_vote() {
     let mut world = cluster(7);
     world.crash(R1);
+    world.lose(|flight| flight.to == R2 && matches!(flight.message, PeerMessage::StartAnswer(_)));
+    world.restart(R2);
+    write_for(&mut world, Span::seconds(6));
+    assert!(!world.is_voting(R2));
+    assert_eq!(entered(&world, R0), [3]);
+}
+
+/// VC-21: this is the price of passing over nobody who lags. Replica 1 never gets a batch.
+#[test]
+fn replica_that_is_far_behind_costs_one_deadline_in_its_turn() {
+    let mut world = cluster(4);
     world.lose(|flight| {
         let is_kept = matches!(flight.message, PeerMessage::Status(_) | PeerMessage::Complaint(_));
-        flight.to == R2 && !is_kept
+        flight.to == R1 && !is_kept
     });
-    write_for(&mut world, Span::seconds(6));
-    assert_eq!(entered(&world, R0), [3]);
+    let mut longest = Span::ZERO;
+    for number in 1..=60 {
+        let sent = world.now;
+        world.submit_to_all(&world.request(0, number, number - 1, &[b""]));
+        world.wait("the write is answered", |world| world.replies(0, number).len() >= 2);
+        longest = longest.max(world.now.since(sent));
+        world.pass(Span::milliseconds(100));
+    }
+    assert_eq!(entered(&world, R0), [2]);
+    assert!(longest <= world.replica(0).deadline().plus(Span::milliseconds(100)), "{longest}");
 }
 
 /// VC-21: the faulty primary complains for a far view, and tells each replica something else.

@@ -207,9 +207,6 @@ impl Synchroniser {
             // (VC-3).
             self.peers.hasten_status(now, core.settings.status_interval);
         }
-        if status.votes {
-            self.peers.measure_lag(from, status.executed, core.provable_through(), now);
-        }
         let is_beyond_window =
             status.stable.plus(core.epoch.parameters.window) < core.agreement.stable();
         self.deliveries.on_status(from, &status, is_beyond_window);

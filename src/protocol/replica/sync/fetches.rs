@@ -262,9 +262,8 @@ impl Synchroniser {
         let Whereabouts { seq, primary, .. } = search.whereabouts;
 
         // We limit this wait, because a faulty primary could send its data very slowly to make us
-        // lag. The others would then skip our turn as the primary (VC-21). So we stop waiting when
-        // the primary's view ends, or after the configured view-change timeout. A timeout that has
-        // grown could exceed the lag at which a replica is skipped.
+        // lag. So we stop waiting when the primary's view ends, or after the configured view-change
+        // timeout. We don't go by the current timeout, because a hostile party can make that grow.
         let primary = primary.filter(|primary| *primary == core.views().primary());
         let limit = search.since.plus(core.settings.view_change_timeout);
         let expected = self.sources.expects_proposal_until(primary?, seq).map(|at| at.min(limit));

@@ -28,12 +28,14 @@
 //! | --- | --- |
 //! | this one | the reasons to complain |
 //! | `complaints` | the complaints of all members, and when they end a view (VC-4, VC-6) |
+//! | `rotation` | which primaries are passed over at once (VC-21) |
 //! | `terms` | how long a primary may lead (VC-20) |
 //! | `timeout` | the view-change timeout (VC-8), and the agreement time that other timers scale with |
 //! | `evidence` | the replicas that are proven faulty (EV) |
 
 mod complaints;
 mod evidence;
+mod rotation;
 mod terms;
 mod timeout;
 
@@ -49,13 +51,14 @@ use evidence::Accusations;
 use quorate_core::types::{Committee, Instant, ReplicaId, Span, View};
 use quorate_message::{ActiveEpoch, Evidence, Verified};
 use quorate_state::work::Work;
+use rotation::PrimaryFacts;
 use std::sync::Arc;
 use terms::Terms;
 use timeout::Timeouts;
 
-/// A replica that lags by more than this is skipped when it is its turn to be the primary. The unit
-/// is the interval between the status messages of an idle replica (VC-21).
-const MAX_LAG_INTERVALS: u64 = 3;
+/// A replica counts as absent if no status has shown for this long that it may vote. The unit is
+/// the interval between the status messages of an idle replica (VC-21).
+const MAX_ABSENCE_INTERVALS: u64 = 3;
 
 /// The primary sends nothing while it executes a batch, and its machine may be slow. So we tolerate
 /// its silence for this many times the batch's estimated execution time before the timeout begins
@@ -248,22 +251,21 @@ impl Watchdog {
     /// Returns why there is no point in waiting for the primary of the current view (VC-21).
     fn why_primary_is_gone(&self, peers: &Peers, core: &Core) -> Option<ViewChangeReason> {
         let views = core.views();
-        let primary = core.views().primary();
-        // We judge the new primary's lag only as of the moment when we sent our view-change. We
-        // know its progress only from its status messages. After that moment, those messages might
-        // be queued behind a large new-view, which would make a healthy primary seem to lag.
-        let lags = || self.timed_from.since(peers.caught_up_at(primary)) > max_lag(core);
         if views.is_primary() {
-            self.is_stopping.then_some(ViewChangeReason::Stopping)
-        } else if self.accusations.skips(views.current()) {
-            Some(ViewChangeReason::ProvenFaulty)
-        } else if self.complaints.has_complained(primary, views.current()) {
-            Some(ViewChangeReason::PrimaryResigned)
-        } else if peers.is_disconnected(primary) || (!views.is_active() && lags()) {
-            Some(ViewChangeReason::PrimaryUnavailable)
-        } else {
-            None
+            return self.is_stopping.then_some(ViewChangeReason::Stopping);
         }
+
+        // We judge the new primary's absence only as of the moment when we sent our view-change.
+        // After that moment, its status messages might be queued behind a large new-view.
+        let primary = views.primary();
+        let absence = self.timed_from.since(peers.seen_voting_at(primary));
+        let facts = PrimaryFacts {
+            is_accused: self.accusations.skips(views.current()),
+            has_resigned: self.complaints.has_complained(primary, views.current()),
+            is_disconnected: peers.is_disconnected(primary),
+            is_absent: !views.is_active() && absence > max_absence(core),
+        };
+        facts.reason_to_pass_over()
     }
 
     // Events.
@@ -309,10 +311,9 @@ impl Watchdog {
 
         // A primary's term (how long it may lead) follows the mean duration of the recent views. We
         // include this view in that mean if its primary is reachable, even if we never enter the
-        // view. The reason is that a faulty primary can make its successor lag, so that the
-        // successor is skipped (VC-21). Counting the skipped view as a very short one shortens the
-        // faulty primary's own next term.
-        let is_heard = peers.is_heard(primary, core.now, max_lag(core));
+        // view. The reason is that a faulty primary can leave its successor so far behind that it
+        // misses its deadline. That short view must shorten the faulty primary's own next term.
+        let is_heard = peers.is_heard(primary, core.now, max_absence(core));
         if primary == core.id || (is_heard && !peers.is_disconnected(primary)) {
             self.terms.on_primary_alive();
         }
@@ -454,8 +455,8 @@ impl Watchdog {
     }
 }
 
-fn max_lag(core: &Core) -> Span {
-    core.settings.status_interval.times(IDLE_FACTOR * MAX_LAG_INTERVALS)
+fn max_absence(core: &Core) -> Span {
+    core.settings.status_interval.times(IDLE_FACTOR * MAX_ABSENCE_INTERVALS)
 }
 
 /// Returns when the oldest undecided proposal arrived.
