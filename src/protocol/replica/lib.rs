@@ -185,9 +185,7 @@ impl Replica {
         // copies records, such as that of the current view, into the new log.
         let may_answer = self.may_answer_reads();
         self.reads.answer_pending_reads(may_answer, &self.core, &mut self.out);
-        if may_answer {
-            self.tentative.speculate(&self.core, &mut self.out);
-        }
+        self.tentative.speculate(may_answer, &self.core, &mut self.out);
         self.save_stable_state(self.saving_limit());
         self.permit_compaction();
         take(&mut self.out)

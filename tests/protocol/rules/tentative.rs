@@ -1,10 +1,13 @@
 //! When a replica sends tentative replies: rules TE-1, TE-2, TE-4 and TE-5.
 
-use quorate_core::types::{Epoch, Span};
-use quorate_message::{Batch, Reply, ToClient};
-use quorate_replica::{Outgoing, ReplicaSettings};
-use world::parameters;
+use quorate_core::types::{ClientId, Epoch, Span};
+use quorate_kv::KeyValue;
+use quorate_message::{Batch, PeerMessage, Reply, ToClient};
+use quorate_replica::{Notice, Outgoing, ReplicaSettings};
+use quorate_state::{RawContext, RawData, RawService, RawSnapshot};
+use std::sync::Arc;
 use world::solo::{Out, Solo, get, put};
+use world::{R0, R2, World, parameters};
 
 /// A backup that has executed batch 1, and so has measured how long agreement takes.
 fn with_threshold(tentative_threshold: Span) -> Solo {
@@ -87,6 +90,72 @@ fn new_view_begins_with_a_new_speculative_state() {
     assert!(tentative(&commit(&mut solo, 1, 3, &third)).is_empty());
     let replies = tentative(&commit(&mut solo, 1, 2, &second));
     assert_eq!(Vec::from_iter(replies.iter().map(|reply| reply.view.0)), [1, 1]);
+}
+
+/// TE-4: the copy of a diverged state has executed the right batches, so its hash chain does not
+/// show that it is wrong.
+#[test]
+fn speculative_state_does_not_survive_the_repair_of_a_diverged_state() {
+    let settings = ReplicaSettings {
+        tentative_threshold: Span::ZERO,
+        vote_reservation: 0,
+        ..ReplicaSettings::default()
+    };
+    let mut world = World::with(4, parameters(), settings);
+    world.order(1..=8);
+    world.pass(Span::seconds(1));
+    world.order(9..=10);
+    world.node_mut(R2).service = Arc::new(FaultyRelease);
+    world.restart(R2);
+    world.pass(Span::seconds(2));
+
+    world.hold(|flight| !matches!(flight.message, PeerMessage::Fetch(_) | PeerMessage::Part(..)));
+    order_across_a_distance(&mut world, 11, &put("rare", "right"));
+    order_across_a_distance(&mut world, 12, &put("other", "value"));
+    world.release();
+    world.pass(Span::milliseconds(1));
+    assert!(world.notices_of(R2).any(|notice| matches!(notice, Notice::TransferDone(_))));
+
+    world.hold(|_| true);
+    order_across_a_distance(&mut world, 13, &get("rare"));
+    let mut outcomes = Vec::new();
+    for (_, _, message) in world.to_clients.iter().filter(|(by, ..)| *by == R2) {
+        if let ToClient::Tentative(reply, _) | ToClient::Reply(reply) = message
+            && reply.number.0 == 13
+        {
+            outcomes.push(&reply.outcome);
+        }
+    }
+    let [tentative, last] = outcomes[..] else { panic!("{outcomes:?}") };
+    assert_eq!(tentative, last);
+}
+
+/// Stores another value for one rare operation.
+struct FaultyRelease;
+
+impl RawService for FaultyRelease {
+    fn apply(&self, context: &RawContext, operation: &[u8], data: &mut RawData<'_>) -> Vec<u8> {
+        let wrong = put("rare", "wrong");
+        let is_rare = operation == put("rare", "right");
+        KeyValue.apply(context, if is_rare { &wrong } else { operation }, data)
+    }
+
+    fn query(&self, client: ClientId, operation: &[u8], data: &RawSnapshot<'_>) -> Vec<u8> {
+        KeyValue.query(client, operation, data)
+    }
+}
+
+/// Orders an operation while each message that the world holds takes 10 ms.
+fn order_across_a_distance(world: &mut World, number: u64, operation: &[u8]) {
+    world.submit(&world.request(0, number, number - 1, &[operation]), R0);
+    for _ in 0..4 {
+        world.deliver_all();
+        let on_the_way = std::mem::take(&mut world.held);
+        world.pass(Span::milliseconds(10));
+        for flight in on_the_way {
+            world.arrive(flight);
+        }
+    }
 }
 
 /// TE-5: agreement is mostly slow here, as under load, but distance would never allow a fast batch.

@@ -167,11 +167,14 @@ impl Tentative {
 
     /// Lets the speculative state execute its next batch, if this replica has signed a commit for
     /// that batch (TE-1).
-    pub(crate) fn speculate(&mut self, core: &Core, out: &mut Effects) {
+    pub(crate) fn speculate(&mut self, may_answer: bool, core: &Core, out: &mut Effects) {
         // A client treats its write as complete once it has enough tentative replies, so its later
         // reads must see the write. We therefore send such replies only while we may answer reads:
         // we must trust our state, and know which batches a read has to wait for (RD-3).
-        if !self.is_worthwhile(core.now) {
+        //
+        // It is not enough to pause meanwhile. A copy of a diverged state has the right hash chain,
+        // so it would pass for a continuation of the state that we fetch in its place (TE-4).
+        if !may_answer || !self.is_worthwhile(core.now) {
             return self.drop_speculative_state(out);
         }
         let epoch = core.epoch.number();
