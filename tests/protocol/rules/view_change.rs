@@ -1,6 +1,6 @@
 //! View change: rules VC-1 to VC-15. Terms are in `terms`.
 
-use quorate_core::types::{Digest, Nonce, ReplicaId, Seq, Span, Timestamp, View};
+use quorate_core::types::{Digest, Instant, Nonce, ReplicaId, Seq, Span, Timestamp, View};
 use quorate_core::wire::List;
 use quorate_message::batch::NULL;
 use quorate_message::{
@@ -120,15 +120,23 @@ fn execution_restarts_view_change_timer() {
     assert_eq!(solo.pass(Span::milliseconds(1)).complaints().len(), 1);
 }
 
-/// VC-3.
-#[test]
-fn timers_stop_while_certified_checkpoint_is_ahead() {
-    let mut solo = with_waiting_request(1);
-    solo.stable_from(2, 8, Digest::of(b"somewhere"));
-    assert!(solo.pass(Span::seconds(50)).complaints().is_empty());
+/// Requires that the first complaint about a request comes at the longest deadline, which is 12 s.
+fn expect_patience_until_longest_deadline(solo: &mut Solo, sent: Instant) {
+    let just_before = sent.plus(Span::milliseconds(11_999));
+    assert_eq!(solo.pass(just_before.since(solo.now)).complaints(), []);
+    assert_eq!(solo.pass(Span::milliseconds(1)).complaints(), [(1, ViewChangeReason::Deadline)]);
 }
 
 /// VC-3.
+#[test]
+fn certified_checkpoint_ahead_excuses_the_primary_until_the_longest_deadline() {
+    let mut solo = with_waiting_request(1);
+    let sent = solo.now;
+    solo.stable_from(2, 8, Digest::of(b"somewhere"));
+    expect_patience_until_longest_deadline(&mut solo, sent);
+}
+
+/// VC-3: the others are more than a window ahead, so they cannot need this replica's complaint.
 #[test]
 fn timers_stop_during_state_transfer() {
     let mut behind = Behind::new(1);
@@ -138,14 +146,16 @@ fn timers_stop_during_state_transfer() {
 }
 
 /// VC-3: number 2 is decided, number 1 is missing here, and `W` other replicas have executed
-/// both.
+/// both. A faulty primary can prolong such a lag, so it must not excuse the primary for good.
 #[test]
-fn timers_stop_while_weak_quorum_is_ahead() {
+fn weak_quorum_ahead_excuses_the_primary_until_the_longest_deadline() {
     let mut solo = with_waiting_request(1);
+    let sent = solo.now;
     solo.decide_write(2);
     solo.status_from(2, 0, 0, 2);
     solo.status_from(3, 0, 0, 2);
-    assert!(solo.pass(Span::seconds(50)).complaints().is_empty());
+    expect_patience_until_longest_deadline(&mut solo, sent);
+    assert!(!solo.replica().has_timeout_grown());
 }
 
 /// VC-3: a faulty primary sends its certificates only to replica 2, which has left the view.

@@ -164,7 +164,9 @@ impl Watchdog {
         let silence = waiting_since
             .map(|since| (self.silence_due(since, seen.peers, core), ViewChangeReason::Silence));
         let deadline = waiting_since
-            .map(|since| (since.plus(self.timeouts.deadline()), ViewChangeReason::Deadline));
+            .map(|since| since.plus(self.timeouts.deadline()))
+            .or_else(|| self.end_of_exemption(seen, core))
+            .map(|due| (due, ViewChangeReason::Deadline));
         let is_term_over = self.term_used() >= self.term();
         let term = is_term_over.then_some((core.now, ViewChangeReason::EndOfTerm));
         [silence, deadline, term].into_iter().flatten().min()
@@ -216,6 +218,15 @@ impl Watchdog {
             since.plus(self.timeouts.deadline()) <= self.own_lag.caught_up_at();
         let is_exempt = core.views().is_active() && is_behind(seen, core) && !was_late_everywhere;
         (!is_exempt).then_some(since)
+    }
+
+    /// Returns when this replica complains about its oldest wait even if it is still behind (VC-3).
+    ///
+    /// A primary that keeps having batches executed has many ways to prolong a lag, so only a timer
+    /// can bound the worst case. A full window needs no timer, because nothing is executed then.
+    fn end_of_exemption(&self, seen: &Surroundings<'_>, core: &Core) -> Option<Instant> {
+        let since = self.oldest_wait(seen, core).filter(|_| !is_window_full(core))?;
+        Some(since.plus(self.timeouts.longest_deadline()))
     }
 
     /// Returns a time that shows how far this replica lags: it has executed everything that the

@@ -92,6 +92,11 @@ impl Timeouts {
         self.view_change.times(DEADLINE_TIMEOUTS)
     }
 
+    /// The deadline when the timeout is at its ceiling.
+    pub(super) fn longest_deadline(&self) -> Span {
+        self.ceiling.times(DEADLINE_TIMEOUTS)
+    }
+
     pub(super) fn on_stall(&mut self, primary: ReplicaId) {
         self.stalled.insert(primary);
     }
