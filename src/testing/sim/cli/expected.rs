@@ -183,6 +183,7 @@ const READS: &[&str] = &[
     "keys amended",
     "client revoked within its request",
     "run inputs that share a step",
+    "run slow disks at all replicas",
     "bytes sent",
     "event Skipped",
     "event connection closed",

@@ -120,6 +120,19 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan, options: &Options) {
     plan.faults.sort();
 }
 
+/// Gives all replicas disks that stay slow, mostly the slowest that we support (M-6).
+pub(super) fn slow_down_all_disks(random: &mut Random, plan: &mut Plan) {
+    // A slow network needs a part of each deadline, too.
+    if plan.healed_network != GOOD_NETWORK || plan.tcp.is_some() {
+        return;
+    }
+    let ceiling = Span::seconds(3);
+    let supported = ceiling.halved();
+    let anywhere = Span(random.between(50_000, supported.0));
+    plan.settings.max_view_change_timeout = Some(ceiling);
+    plan.slowest_sync = Some(one_of(random, &[anywhere, supported, supported]));
+}
+
 /// Lets a hostile client send a burst of small requests with large results, at their real size.
 fn amplify_reads(plan: &mut Plan) {
     plan.hostile = vec![ClientAttack::AmplifiesReads];

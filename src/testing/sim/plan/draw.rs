@@ -72,6 +72,7 @@ pub(super) fn plan(random: &mut Random, options: &Options) -> Plan {
         starves_threads: random.in_thousand(500),
         starves_watches: true,
         max_step_delay: Span(if random.in_thousand(500) { random.between(200, 3_000) } else { 0 }),
+        slowest_sync: None,
         byzantine_behaviours: Vec::new(),
         players: Default::default(),
         moves: Vec::new(),

@@ -39,6 +39,9 @@ use quorate_message::Parameters;
 use quorate_replica::ReplicaSettings;
 use std::collections::BTreeSet;
 
+/// One in this many seeds has slow disks at all replicas.
+const SLOW_DISKS_EVERY: u64 = 20;
+
 /// Quality of the network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NetworkConditions {
@@ -179,6 +182,8 @@ pub struct Plan {
     pub starves_watches: bool,
     /// Maximum time for which the event loop waits for a core in a step; 0 for none.
     pub max_step_delay: Span,
+    /// If set, each sync of every log takes up to this long, even after everything has healed.
+    pub slowest_sync: Option<Span>,
     /// Byzantine replicas and their behaviours. A replica with several behaviours changes between
     /// them.
     pub byzantine_behaviours: Vec<(ReplicaId, &'static str)>,
@@ -254,6 +259,9 @@ impl Plan {
         costs::draw(&mut random, &mut plan, options);
         if !options.directed && options.control.is_none() && options.link_mbits.is_none() {
             authority::draw(options.seed, &mut plan);
+        }
+        if options.is_left_to_the_seed() && options.seed % SLOW_DISKS_EVERY == 13 {
+            costs::slow_down_all_disks(&mut random, &mut plan);
         }
         plan
     }

@@ -16,17 +16,14 @@ const BEGIN: Instant = Instant(400_000);
 /// A grown timeout halves after sixteen times its length, so we let it grow again this often.
 const GRANT_INTERVAL: Span = Span::seconds(25);
 
-/// The ceiling that the checklist for production recommends for fast links.
-const FAST_LINKS: Span = Span::seconds(1);
-
 pub(super) fn is_selected(options: &Options) -> bool {
     options.worst_case || (options.is_left_to_the_seed() && options.seed % 300 == 67)
 }
 
 pub(super) fn draw_ceiling(random: &mut Random, plan: &mut Plan) {
     plan.enforces_worst_case = true;
-    plan.settings.max_view_change_timeout =
-        one_of(random, &[None, None, None, Some(FAST_LINKS), Some(FAST_LINKS.times(2))]);
+    let other = [1, 2].map(|seconds| Some(Span::seconds(seconds)));
+    plan.settings.max_view_change_timeout = one_of(random, &[None, None, None, other[0], other[1]]);
 }
 
 /// Draws the times of each correct replica, again and again until `end`.

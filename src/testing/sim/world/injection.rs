@@ -288,6 +288,7 @@ impl World {
         // Connections and senders of bad signatures may have to wait for seconds.
         let is_prompt = self.plan.tcp.is_none()
             && !self.plan.sends_bad_signatures
+            && self.plan.slowest_sync.is_none()
             && self.plan.limits.inbox == QueueLimits::DEFAULT.inbox;
         if let Some(target) = self.plan.target_release {
             // Until a split has ended, a full window stops even the best primary.

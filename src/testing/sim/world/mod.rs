@@ -94,7 +94,7 @@ const MAX_STEPS: u64 = 10_000_000;
 /// Time limit for progress after everything has healed, in maximum view-change timeouts.
 const GRACE_WAITS: u64 = 20;
 
-/// Further time for progress, in maximum message delays.
+/// Further time for progress, in maximum delays of a message and its sync.
 const GRACE_DELAYS: u64 = 1_000;
 
 /// Further time for each change of the members: a faulty one may withhold its next key (EP-16).
@@ -372,7 +372,9 @@ impl World {
         let waits = ceiling.unwrap_or(Span::seconds(20)).times(GRACE_WAITS);
         let improvised = if self.plan.authority.is_some() { 2 } else { 0 };
         let changes = EPOCH_CHANGE.times(self.plan.changes.len() as u64 + improvised);
-        Span(waits.0 + self.plan.healed_network.max_delay.times(GRACE_DELAYS).0 + changes.0)
+        let delay =
+            self.plan.healed_network.max_delay.plus(self.plan.slowest_sync.unwrap_or_default());
+        waits.plus(delay.times(GRACE_DELAYS)).plus(changes)
     }
 
     fn schedule_at(&mut self, at: Instant, task: Task) {

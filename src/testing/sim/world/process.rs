@@ -361,10 +361,14 @@ impl World {
         }
         let node = &mut self.nodes[host];
         if will_sync && node.disk.has_unsynced() {
-            let (min, max) = match node.disk.slow {
-                true if node.random.in_thousand(10) => (500_000, 3_000_000),
-                true => (5_000, 40_000),
-                false => (50, 2_000),
+            let (min, max) = match self.plan.slowest_sync {
+                _ if node.disk.slow && node.random.in_thousand(10) => (500_000, 3_000_000),
+                Some(slowest) => {
+                    self.coverage.count_once("run slow disks at all replicas");
+                    (slowest.0 * 9 / 10, slowest.0)
+                }
+                None if node.disk.slow => (5_000, 40_000),
+                None => (50, 2_000),
             };
             let delay = Span(node.random.between(min, max));
             self.block_loop(host, delay);
