@@ -99,7 +99,7 @@ pub use serve::tentative::SpeculationOutcome;
 pub use settings::ReplicaSettings;
 pub use split::Split;
 pub use start::StartOptions;
-pub use status::MemoryUsage;
+pub use status::{ClientWait, MemoryUsage};
 pub use watchdog::{MAX_EVIDENCE, MAX_REPEATED_EVIDENCE_BYTES};
 
 use core::Core;

@@ -87,6 +87,11 @@ impl Replica {
         self.view_change_timeout() > self.core.settings.view_change_timeout
     }
 
+    /// Whether views have lately failed although the view-change timeout was at its ceiling.
+    pub fn is_timeout_capped(&self) -> bool {
+        self.watchdog.timeouts().is_capped()
+    }
+
     /// The longest that hostile parties can make a write wait, if all replicas have our settings.
     pub fn worst_case_wait(&self) -> Span {
         self.core.settings.worst_case_wait(&self.core.epoch)
@@ -104,19 +109,19 @@ impl Replica {
         self.watchdog.timeouts().deadline()
     }
 
-    /// How long the oldest request in each client's queue has waited for the primary of this view,
-    /// up to the deadline. Yields nothing while this replica may not vote or is behind, because it
-    /// does not blame the primary for waits then.
-    pub fn waits(&self) -> impl Iterator<Item = (ClientId, Span)> {
+    /// How long the oldest request in each client's queue has waited. Yields nothing while this
+    /// replica may not vote or is behind, because it does not blame the primary for waits then.
+    pub fn waits(&self) -> impl Iterator<Item = ClientWait> {
         let is_timed = self.core.may_vote() && !is_behind(&self.surroundings(), &self.core);
 
         // Time spent on executing an earlier primary's batches does not count. Otherwise a faulty
         // primary could leave expensive batches behind, and have its successor blamed.
         let from = self.watchdog.timed_from().max(self.core.proposals.inherited_at);
         self.mempool.pool().waiting_clients().filter(move |_| is_timed).map(
-            move |(client, since)| {
-                let waited = self.core.now.since(since.max(from));
-                (client, waited.min(self.deadline()))
+            move |(client, since)| ClientWait {
+                client,
+                in_total: self.core.now.since(since),
+                in_this_view: self.core.now.since(since.max(from)).min(self.deadline()),
             },
         )
     }
@@ -218,6 +223,16 @@ impl Replica {
     pub fn foreign_key(&self) -> Option<PublicKey> {
         self.epochs.foreign_key(&self.core)
     }
+}
+
+/// How long a client's oldest request has waited.
+pub struct ClientWait {
+    /// The client that has sent the request.
+    pub client: ClientId,
+    /// The time since the request arrived, across all views.
+    pub in_total: Span,
+    /// The part of that time which counts against the current primary, up to the deadline.
+    pub in_this_view: Span,
 }
 
 /// The number of items that a replica holds in memory, for metrics and tests.

@@ -120,6 +120,9 @@ pub struct NodeStatus {
     /// primaries have stalled.
     #[serde(default)]
     pub has_timeout_grown: bool,
+    /// Whether primaries have lately stalled although the view-change timeout was at its ceiling.
+    #[serde(default)]
+    pub is_timeout_capped: bool,
     /// The length of a primary's term: for how long a view may process requests (idle time does not
     /// count) before this replica asks for a routine change to the next primary.
     #[serde(default)]
@@ -421,7 +424,7 @@ pub struct WaitStatus {
     pub party: String,
     /// Name of the client whose request has waited longest.
     pub client: String,
-    /// How long that request has waited, in milliseconds.
+    /// How long that request has waited, in milliseconds, including its time in earlier views.
     pub longest_ms: u64,
     /// The number of views that have ended because a request of this party was not executed by its
     /// deadline.

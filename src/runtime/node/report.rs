@@ -134,6 +134,7 @@ impl StatusSources<'_> {
             disk: disk_status(self.storage.health()),
             view_change_timeout_ms: milliseconds(replica.view_change_timeout()),
             has_timeout_grown: replica.has_timeout_grown(),
+            is_timeout_capped: replica.is_timeout_capped(),
             term_ms: milliseconds(term),
             term_used_ms: milliseconds(term_used),
             next_deadline_ms: milliseconds(replica.next_deadline().since(now)),

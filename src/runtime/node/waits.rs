@@ -7,7 +7,7 @@
 use super::monitor::milliseconds;
 use quorate_core::types::{ClientId, Instant, Span};
 use quorate_net::node_status::{MAX_WAITING_PARTIES, PeerStatus, WaitStatus};
-use quorate_replica::Replica;
+use quorate_replica::{ClientWait, Replica};
 use std::collections::BTreeMap;
 
 /// Shorter waits are normal under load, and too short for the rate of our samples.
@@ -31,6 +31,7 @@ pub(super) struct Waits {
 struct OldestRequest {
     epoch_and_view: (u64, u64),
     wait: WaitStatus,
+    in_this_view: Span,
     nearly_due_at: Instant,
 }
 
@@ -56,21 +57,27 @@ impl Waits {
         let primary = committee.primary(replica.view());
         let is_witness = primary != replica.id() && connected >= committee.quorum();
         let nearly_due = Span(replica.deadline().0 / 100 * NEARLY_DUE_PERCENT);
-        for (client, waited) in replica.waits().filter(|(_, wait)| is_witness && *wait >= MIN_WAIT)
-        {
-            let Some(wait) = describe(client, waited, replica, primary.0) else { continue };
+
+        // We list a request only under the primaries that have made it wait themselves, but with
+        // its whole wait, because that is what its client has suffered.
+        for ClientWait { client, in_total, in_this_view } in replica.waits() {
+            if !is_witness || in_this_view < MIN_WAIT {
+                continue;
+            }
+            let Some(wait) = describe(client, in_total, replica, primary.0) else { continue };
             self.note(now, &wait);
-            if self.oldest.as_ref().is_none_or(|oldest| oldest.wait.longest_ms < wait.longest_ms) {
-                let nearly_due_at = now.plus(nearly_due.minus(waited));
-                self.oldest = Some(OldestRequest { epoch_and_view, wait, nearly_due_at });
+            if self.oldest.as_ref().is_none_or(|oldest| oldest.in_this_view < in_this_view) {
+                let nearly_due_at = now.plus(nearly_due.minus(in_this_view));
+                self.oldest =
+                    Some(OldestRequest { epoch_and_view, wait, in_this_view, nearly_due_at });
             }
         }
         self.report(now)
     }
 
-    /// For how many milliseconds the oldest request of the latest sample had waited.
+    /// For how many milliseconds the oldest request of the latest sample had waited in its view.
     pub(super) fn oldest_ms(&self) -> u64 {
-        self.oldest.as_ref().map_or(0, |oldest| oldest.wait.longest_ms)
+        self.oldest.as_ref().map_or(0, |oldest| milliseconds(oldest.in_this_view))
     }
 
     fn note_ended_view(&mut self, now: Instant, wait: WaitStatus) {

@@ -3,7 +3,8 @@
 use crate::hostile_scene::{Attack, HONEST_CLIENT, HOSTILE_CLIENT, Scene};
 use quorate_core::types::{ReplicaId, Seq, Span};
 use quorate_message::{Parameters, PeerMessage};
-use quorate_replica::{Input, ReplicaSettings};
+use quorate_replica::{Input, Replica, ReplicaSettings};
+use std::collections::VecDeque;
 use world::{Cluster, Flight, R1, R3, World};
 
 /// The figure of the threat model, without the time until a client turns to the backups.
@@ -111,4 +112,44 @@ fn crash_before_a_hostile_term_costs_a_second_deadline() {
     let wait = scene.time_honest_put();
 
     assert!((Span::seconds(23)..=WORST_CASE).contains(&wait), "{wait}");
+}
+
+/// M-6, VC-8: each proposal takes 16 s to arrive, which is longer than the longest deadline. The
+/// replicas must say so, and twice the ceiling must end the stall, as the runbook promises.
+#[test]
+fn replicas_report_a_ceiling_that_is_too_low_for_their_links() {
+    let mut world = World::with(4, Parameters::default(), ReplicaSettings::default());
+    world.submit_to_all(&world.write(0, 1));
+    pass_with_slow_proposals(&mut world, Span::seconds(90));
+    assert_eq!(world.executed(), [0; 4]);
+    assert!(world.running().all(Replica::is_timeout_capped));
+
+    // The wait that operators see does not begin anew with each view.
+    let wait = world.replica(1).waits().next().expect("the write is waiting");
+    assert!(wait.in_total >= Span::seconds(90));
+    assert!(wait.in_this_view <= Span::seconds(12));
+
+    for id in world.ids() {
+        world.node_mut(id).settings.max_view_change_timeout = Some(Span::seconds(6));
+        world.restart(id);
+    }
+    world.submit_to_all(&world.write(0, 1));
+    pass_with_slow_proposals(&mut world, Span::seconds(120));
+    assert_eq!(world.executed(), [1; 4]);
+    assert!(!world.running().any(Replica::is_timeout_capped));
+}
+
+fn pass_with_slow_proposals(world: &mut World, span: Span) {
+    world.hold(|flight| matches!(flight.message, PeerMessage::Propose(..)));
+    let end = world.now.plus(span);
+    let mut on_the_way = VecDeque::new();
+    while world.now < end {
+        world.pass(Span::milliseconds(100));
+        let arrival = world.now.plus(Span::seconds(16));
+        on_the_way.extend(world.held.drain(..).map(|flight| (arrival, flight)));
+        while on_the_way.front().is_some_and(|(arrival, _)| *arrival <= world.now) {
+            let (_, flight) = on_the_way.pop_front().expect("we have just seen it");
+            world.arrive(flight);
+        }
+    }
 }

@@ -103,6 +103,9 @@ pub enum HealthCause {
     NoProgress(u64),
     /// The view-change timeout of a correct replica has grown to this many milliseconds.
     TimeoutGrown { ms: u64 },
+    /// Views fail although the timeout of a correct replica is at a ceiling of this many
+    /// milliseconds.
+    TimeoutCapped { ms: u64 },
     /// A replica reports that its state differed from the certified one at this checkpoint.
     PastDivergence { replica: ReplicaId, seq: u64 },
     /// Replicas keep evidence of an earlier epoch that no longer counts against a member.
@@ -137,6 +140,7 @@ impl HealthCause {
             HealthCause::Waiting(_) => "waiting",
             HealthCause::NoProgress(_) => "no_progress",
             HealthCause::TimeoutGrown { .. } => "timeout_grown",
+            HealthCause::TimeoutCapped { .. } => "timeout_capped",
             HealthCause::PastDivergence { .. } => "past_divergence",
             HealthCause::PastEvidence { .. } => "past_evidence",
         }
@@ -148,6 +152,7 @@ impl HealthCause {
         !matches!(
             self,
             HealthCause::TimeoutGrown { .. }
+                | HealthCause::TimeoutCapped { .. }
                 | HealthCause::PastDiskDamage { .. }
                 | HealthCause::AgreedTimeSkew { do_replicas_agree: true, .. }
                 | HealthCause::Flood { from: FloodSender::Client(_) | FloodSender::Address(_) }
@@ -189,6 +194,7 @@ impl HealthCause {
             HealthCause::SaturatedLinks { .. }
             | HealthCause::SlowSyncs { .. }
             | HealthCause::TimeoutGrown { .. } => Runbook::SlowCluster,
+            HealthCause::TimeoutCapped { .. } => Runbook::NoProgress,
             HealthCause::DiskDamage { .. } | HealthCause::PastDiskDamage { .. } => {
                 Runbook::DamagedFiles
             }
@@ -333,6 +339,12 @@ impl HealthCause {
                  itself",
                 Span::milliseconds(*ms)
             ),
+            HealthCause::TimeoutCapped { ms } => format!(
+                "views have ended without progress although the view-change timeout is at its \
+                 ceiling of {}. If that goes on while all replicas run, the links or disks may be \
+                 too slow for this ceiling, and all parties should raise max_view_change_timeout",
+                Span::milliseconds(*ms)
+            ),
             HealthCause::Waiting(awaited) => format!("the cluster is waiting for {awaited}"),
             HealthCause::NoProgress(ms) => {
                 format!(
@@ -385,11 +397,14 @@ pub(super) fn find_causes(
     causes.extend(statuses().filter_map(|(replica, status)| {
         Some(HealthCause::PastDivergence { replica, seq: status.diverged_at? })
     }));
-    let grown_timeouts = statuses()
-        .filter(|(_, status)| status.has_timeout_grown)
-        .map(|(_, status)| status.view_change_timeout_ms);
-    let timeout = highest_credible(grown_timeouts, committee.faults());
-    causes.extend(timeout.map(|ms| HealthCause::TimeoutGrown { ms }));
+    let timeout_of = |is_meant: fn(&NodeStatus) -> bool| {
+        let meant = statuses().filter(|(_, status)| is_meant(status));
+        highest_credible(meant.map(|(_, status)| status.view_change_timeout_ms), committee.faults())
+    };
+    let capped = timeout_of(|status| status.is_timeout_capped);
+    let grown = timeout_of(|status| status.has_timeout_grown).filter(|_| capped.is_none());
+    causes.extend(capped.map(|ms| HealthCause::TimeoutCapped { ms }));
+    causes.extend(grown.map(|ms| HealthCause::TimeoutGrown { ms }));
     causes
 }
 

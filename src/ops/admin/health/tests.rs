@@ -385,6 +385,7 @@ fn table_has_only_waits_that_a_correct_replica_reports() {
     let true_report = waiting(&[(0, "dune")]);
     let mut lie = waiting(&[(0, "acme"), (0, "acme"), (0, "bolt"), (0, "bolt")]);
     lie["has_timeout_grown"] = json!(true);
+    lie["is_timeout_capped"] = json!(true);
     let health = health([json!({}), true_report.clone(), true_report, lie]);
     assert_eq!(Vec::from_iter(health.waits.iter().map(|wait| &wait.party)), ["dune"]);
     assert_eq!(health.causes, []);
@@ -395,6 +396,17 @@ fn grown_timeout_is_reported_without_advice_to_keep_it() {
     let health = health(all(json!({ "has_timeout_grown": true })));
     let text = health.causes[0].describe(&health.replicas);
     assert!(text.contains("has grown to 2s") && !text.contains("view_change_timeout"), "{text}");
+}
+
+#[test]
+fn views_that_fail_at_the_ceiling_bring_the_advice_to_raise_it() {
+    let health = health(all(json!({ "has_timeout_grown": true, "is_timeout_capped": true })));
+    let [cause] = &health.causes[..] else { panic!("{:?}", health.causes) };
+    let text = cause.describe(&health.replicas);
+    assert!(
+        text.contains("raise max_view_change_timeout") && !text.contains("by itself"),
+        "{text}"
+    );
 }
 
 #[test]

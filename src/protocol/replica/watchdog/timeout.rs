@@ -45,6 +45,8 @@ pub(crate) struct Timeouts {
     view_change: Span,
     /// The highest value of `view_change` in this epoch.
     ceiling: Span,
+    /// Whether the last trial would have raised `view_change`, had it not been at its ceiling.
+    is_capped: bool,
     /// The primaries that have fallen silent or made no progress in the current trial, the period
     /// over which we judge whether the timeout should change.
     stalled: BTreeSet<ReplicaId>,
@@ -62,6 +64,7 @@ impl Timeouts {
             settings: *settings,
             view_change: settings.view_change_timeout,
             ceiling,
+            is_capped: false,
             stalled: BTreeSet::new(),
             calm: Span::ZERO,
             agreement: Samples::default(),
@@ -97,6 +100,11 @@ impl Timeouts {
         self.ceiling.times(DEADLINE_TIMEOUTS)
     }
 
+    /// Whether correct primaries have lately stalled although the timeout was at its ceiling.
+    pub(crate) fn is_capped(&self) -> bool {
+        self.is_capped
+    }
+
     pub(super) fn on_stall(&mut self, primary: ReplicaId) {
         self.stalled.insert(primary);
     }
@@ -106,6 +114,7 @@ impl Timeouts {
     /// happens only between views, so that no primary can extend its own deadline by stalling.
     pub(super) fn on_next_view(&mut self, committee: Committee) {
         if self.stalled.len() >= committee.weak_quorum() {
+            self.is_capped = self.view_change == self.ceiling;
             self.begin_trial(self.view_change.times(2).min(self.ceiling));
         }
     }
@@ -120,6 +129,7 @@ impl Timeouts {
     pub(super) fn on_calm(&mut self, time: Span, committee: Committee) {
         self.calm = self.calm.plus(time);
         if self.calm >= self.deadline().times(committee.size() as u64) {
+            self.is_capped = false;
             self.begin_trial(self.view_change.halved().max(self.settings.view_change_timeout));
         }
     }
@@ -167,7 +177,7 @@ mod invariants {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Timeouts {
                 counted: agreement, stalled;
-                fixed: settings, view_change, ceiling, calm, agreement_time;
+                fixed: settings, view_change, ceiling, is_capped, calm, agreement_time;
             });
             inspection.one_per_replica("stalled primaries", stalled.len());
             inspection.at_most("samples of the latency", agreement.0.len(), MAX_SAMPLES);
@@ -187,13 +197,16 @@ mod tests {
     #[test]
     fn timeout_doubles_for_each_weak_quorum_of_stalled_primaries_up_to_its_maximum() {
         let mut timeouts = Timeouts::new(&ReplicaSettings::default(), Span::seconds(6));
-        for expected in [2, 4, 6, 6] {
+        for (expected, is_capped) in [(2, false), (4, false), (6, false), (6, true)] {
             for primary in 0..3 {
                 timeouts.on_stall(ReplicaId(primary));
                 timeouts.on_next_view(seven());
             }
             assert_eq!(timeouts.view_change(), Span::seconds(expected));
+            assert_eq!(timeouts.is_capped(), is_capped);
         }
+        timeouts.on_calm(timeouts.deadline().times(7), seven());
+        assert!(!timeouts.is_capped());
     }
 
     #[test]
