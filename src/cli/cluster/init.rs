@@ -4,6 +4,7 @@ use crate::globals::Globals;
 use crate::{Failure, binary_name};
 use clap::Args;
 use quorate_admin::founding::SetupError;
+use quorate_admin::governance::require_sound_choice;
 use quorate_config::paths::CONFIG;
 use quorate_config::{ClusterFile, InitOptions, Layout, Ports};
 use quorate_core::name::Name;
@@ -57,11 +58,13 @@ pub struct NewCluster {
     pub set: Vec<Assignment>,
 }
 
-/// Refuses a protocol version that this binary cannot write. The new file would be taken for that
-/// of another release.
+/// Refuses a value that is never right, and a protocol version that this binary cannot write. With
+/// such a version, the new file would be taken for that of another release.
 fn parse_first_parameter(text: &str) -> Result<Assignment, String> {
     let assignment = text.parse::<Assignment>().map_err(|error| error.to_string())?;
-    if Parameters::default().with(slice::from_ref(&assignment)).are_supported() {
+    let chosen = Parameters::recommended().with(slice::from_ref(&assignment));
+    require_sound_choice(&Parameters::recommended(), &chosen).map_err(|error| error.to_string())?;
+    if chosen.are_supported() {
         return Ok(assignment);
     }
     Err(format!(

@@ -63,7 +63,8 @@ pub use key_history::{
 pub use lease::MIN_TTL;
 pub use lease_id::{LeaseId, LeaseIdError};
 pub use limits::{
-    LIMITED_KEY_BYTES, LIMITED_VALUE_BYTES, LimitError, MAX_KEY_BYTES, MAX_TTL, max_value_bytes,
+    LIMITED_KEY_BYTES, LIMITED_VALUE_BYTES, LimitError, MAX_KEY_BYTES, MAX_TTL,
+    RESULT_OVERHEAD_BYTES, max_value_bytes,
 };
 pub use operation::{
     Action, Block, BlockOutcome, Compare, Content, Delete, Event, Field, Filter, Item, KvOperation,

@@ -27,7 +27,7 @@ pub const LIMITED_TTL: Frozen<Span> = Span::seconds(24 * 3_600);
 pub const MAX_TTL: Frozen<Span> = Span::seconds(9_000_000_000);
 
 /// Bytes of a result that are reserved for everything but one value.
-const RESULT_OVERHEAD_BYTES: Frozen<u64> = 64 << 10;
+pub const RESULT_OVERHEAD_BYTES: Frozen<u64> = 64 << 10;
 
 /// Maximum bytes of a value that a client with all rights writes. It must fit into a result.
 pub fn max_value_bytes(result_bytes: u64) -> usize {

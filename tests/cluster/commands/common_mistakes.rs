@@ -1,8 +1,10 @@
 //! Habits from etcdctl, and advice for common mistakes.
 
 use crate::support::{
-    Cluster, expect_exit, frequent_checkpoints, quorate, replace_in_file, run_in, start_processes,
+    Cluster, assert_has, cluster_of_processes, expect_exit, frequent_checkpoints, quorate,
+    replace_in_file, run_in, start_processes,
 };
+use quorate_message::Parameters;
 use quorate_testkit::internal::admin;
 use std::fs::{self, File};
 use tokio::task::block_in_place;
@@ -74,11 +76,50 @@ fn common_mistakes_get_advice() {
     has(7, check, "needs a unit");
     replace_in_file(file, "view_change_timeout = 2\n", "view_change_timeout = \"1ms\"\n");
     has(0, check, "warning: view_change_timeout");
+    replace_in_file(file, "# max_view_change_timeout = \"3s\"", "max_view_change_timeout = \"1s\"");
+    has(0, check, "warning: max_view_change_timeout is below its default of 3s");
     replace_in_file(file, "../data/replica-0", "/dev/null/data");
     has(0, check, "warning: this user cannot create");
     let text = fs::read_to_string(&layout.cluster).expect("the file exists");
     fs::write(&layout.cluster, text.replacen("127.0.0.1", "10.0.0.1", 3)).expect("a writable disk");
     has(0, "config check config/cluster.toml", "warning: replica-3 has the loopback address");
+}
+
+#[test]
+fn new_cluster_gets_no_value_that_is_never_right() {
+    let directory = tempfile::tempdir().expect("a directory");
+    for (number, (refused, nearest)) in [
+        ("result_bytes=1114111", "result_bytes=1088KiB"),
+        ("bundle_bytes=90111", "bundle_bytes=88KiB"),
+        ("client_window=2049", "client_window=2048"),
+        ("time_tolerance=999ms", "time_tolerance=1s"),
+        ("time_tolerance=61s", "time_tolerance=60s"),
+        ("recovery_spacing=59s", "recovery_spacing=1m"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let (name, limit) = nearest.split_once('=').expect("an assignment");
+        for command in ["init", "party assemble a.party", "snapshot restore a.snapshot"] {
+            let output = run_in(directory.path(), &format!("{command} --set {refused} --dir new"));
+            let printed = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(output.status.code(), Some(2), "{printed}");
+            assert_has(&printed, &[&format!("{name} must be"), limit]);
+        }
+        let output = run_in(directory.path(), &format!("init --set {nearest} --dir {number}"));
+        assert!(output.status.success(), "{output:?}");
+    }
+}
+
+/// Only the choice of such a value is refused.
+#[test]
+fn cluster_that_has_a_value_that_is_never_right_works_and_can_be_changed() {
+    let parameters = Parameters { result_bytes: 64 << 10, ..frequent_checkpoints() };
+    let (_cluster, processes) = cluster_of_processes(parameters);
+    processes.expect(0, "put key value");
+    let set = |assignment| format!("config set {assignment} --admin-key keys/admin-0.key");
+    processes.expect(0, &set("leases=100"));
+    assert_has(&processes.expect(2, &set("client_window=4096")), &["at most 2048"]);
 }
 
 #[test]

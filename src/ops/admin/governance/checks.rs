@@ -8,6 +8,8 @@ use quorate_client::internal::Survey;
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
 use quorate_core::types::{Committee, ReplicaId, Span};
+use quorate_kv::{LIMITED_VALUE_BYTES, RESULT_OVERHEAD_BYTES};
+use quorate_message::command::MAX_COMMAND_BYTES;
 use quorate_message::parameters::for_key_renewal;
 use quorate_message::proposal::MAX_LIFETIME;
 use quorate_message::{
@@ -17,6 +19,12 @@ use quorate_net::node_status::NodeStatus;
 use quorate_state::{Policy, PolicyRefusal};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, UNIX_EPOCH};
+
+/// Any client may write a value of 1 MiB to the store, and must be able to read it again.
+const MIN_RESULT_BYTES: u64 = LIMITED_VALUE_BYTES as u64 + RESULT_OVERHEAD_BYTES;
+
+/// Every proposal must fit into a request, above all the one that would raise this limit.
+const MIN_BUNDLE_BYTES: u64 = 2 * MAX_COMMAND_BYTES as u64;
 
 /// Maximum time for which a command waits until enough members take part: after a change, they need
 /// a moment.
@@ -54,7 +62,7 @@ pub(super) fn offline(proposal: &ChangeProposal, force: bool) -> Result<(), Gove
     for change in &proposal.changes {
         match change {
             Change::SetParameters { from, to } => {
-                require_safe_times(from, to)?;
+                require_sound_choice(from, to)?;
                 require_known_version(from, to, force)?;
             }
             // During a rolling upgrade, the replicas of release 0.7 might execute this proposal,
@@ -124,19 +132,30 @@ fn require_known_version(
     Ok(())
 }
 
-/// Refuses times that could stop the cluster, or let one faulty replica end epoch after epoch.
-fn require_safe_times(current: &Parameters, next: &Parameters) -> Result<(), GovernanceError> {
+/// Refuses values that are never right, although the protocol allows them. Only a value that
+/// differs from the current one is judged, so a cluster that has such a value can still change
+/// others, and can be restored.
+pub fn require_sound_choice(current: &Parameters, next: &Parameters) -> Result<(), ArgumentError> {
     let tolerance = next.time_tolerance;
     let spacing = next.recovery_spacing;
     let is_safe = (Span::seconds(1)..=Span::seconds(60)).contains(&tolerance);
     if tolerance != current.time_tolerance && !is_safe {
-        // With too small a tolerance, backups would reject the time of every batch, including the
-        // batch that undoes this change.
-        return Err(ArgumentError::TimeTolerance.into());
+        return Err(ArgumentError::TimeTolerance);
     }
     let is_safe = (Span::seconds(60)..=Span::seconds(86_400)).contains(&spacing);
     if spacing != current.recovery_spacing && !is_safe && *next != for_key_renewal(*current) {
-        return Err(ArgumentError::RecoverySpacing.into());
+        return Err(ArgumentError::RecoverySpacing);
+    }
+
+    // A step from one of these bad sizes towards a good one is allowed.
+    if next.result_bytes < current.result_bytes.min(MIN_RESULT_BYTES) {
+        return Err(ArgumentError::ResultBytes);
+    }
+    if next.bundle_bytes < current.bundle_bytes.min(MIN_BUNDLE_BYTES) {
+        return Err(ArgumentError::BundleBytes);
+    }
+    if next.client_window > current.client_window.max(Parameters::recommended().client_window) {
+        return Err(ArgumentError::ClientWindow);
     }
     Ok(())
 }

@@ -221,7 +221,8 @@ pub enum ArgumentError {
     #[error("the client already has these rights and limits")]
     SameRights,
     #[error(
-        "time_tolerance must be from 1s to 60s: with a lower value, replicas could reject every batch"
+        "time_tolerance must be from 1s to 60s: with a lower value, replicas could reject every batch, \
+         and a higher one would delay each change while a replica is down"
     )]
     TimeTolerance,
     #[error(
@@ -229,4 +230,16 @@ pub enum ArgumentError {
          constant epoch changes"
     )]
     RecoverySpacing,
+    #[error(
+        "result_bytes must be at least 1088KiB, or clients could write values that nobody can read"
+    )]
+    ResultBytes,
+    #[error(
+        "bundle_bytes must be at least 88KiB, or the proposal that would raise it might not fit"
+    )]
+    BundleBytes,
+    #[error(
+        "client_window must be at most 2048, or a replica could not queue the replies to a process"
+    )]
+    ClientWindow,
 }

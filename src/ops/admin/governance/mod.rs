@@ -24,6 +24,7 @@ mod submitter;
 mod warnings;
 
 pub use admin_key::{AdminKey, AdminKeyError};
+pub use checks::require_sound_choice;
 pub use consequences::{Consequences, Powers};
 pub use error::{ArgumentError, GovernanceError, RefusedError};
 pub use parties::{Arrival, Departure};
