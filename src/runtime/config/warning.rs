@@ -19,6 +19,10 @@ pub enum ConfigWarning {
     #[error("view_change_timeout is below {0}, so a slow disk sync replaces the primary: raise it")]
     ShortTimeout(Span),
     #[error(
+        "max_view_change_timeout is below its default of {0}, so slow links or disks can stop the cluster: remove that line"
+    )]
+    LowCeiling(Span),
+    #[error(
         "decline_turn is ignored, because every replica now takes its turn as the primary: remove that line"
     )]
     DeclineTurn,

@@ -3,6 +3,7 @@
 use crate::config::ReplicaConfig;
 use quorate_config::ConfigWarning;
 use quorate_core::types::Span;
+use quorate_replica::ReplicaSettings;
 use rustix::fs::Access;
 use std::path::Path;
 
@@ -18,6 +19,11 @@ impl ReplicaConfig {
         }
         if self.settings.view_change_timeout < MIN_USUAL_TIMEOUT {
             warnings.push(ConfigWarning::ShortTimeout(MIN_USUAL_TIMEOUT));
+        }
+        let epoch = self.directory.genesis().latest_epoch();
+        let usual_ceiling = ReplicaSettings::default().max_timeout(&epoch);
+        if self.settings.max_timeout(&epoch) < usual_ceiling {
+            warnings.push(ConfigWarning::LowCeiling(usual_ceiling));
         }
         warnings.extend(self.has_decline_turn.then_some(ConfigWarning::DeclineTurn));
         warnings
