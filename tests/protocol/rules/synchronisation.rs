@@ -126,6 +126,37 @@ fn state_is_fetched_once_correct_peers_have_deleted_the_next_batch() {
     }
 }
 
+/// SY-1: a faulty primary can keep us from ever asking for the next batch. It has that batch
+/// decided for a later number, too, so that the fetches of all other batches go first.
+#[test]
+fn state_is_fetched_although_the_next_batch_was_never_asked_for() {
+    let mut solo = Solo::new(1);
+    for seq in (2..=32).chain([1]) {
+        let batch = solo.large_batch(if seq == 32 { 1 } else { seq });
+        let decision = solo.committed(0, seq, batch.digest(), &[0, 2, 3]);
+        solo.peer(0, PeerMessage::Decided(decision, None));
+    }
+    expect_transfer_once_two_peers_have_deleted_the_window(&mut solo);
+}
+
+/// SY-1: a faulty peer holds our fetch of the decisions, so we do not even know the next batch.
+#[test]
+fn state_is_fetched_although_the_next_decision_is_unknown() {
+    let mut solo = Solo::new(1);
+    solo.peer(0, PeerMessage::Status(solo.status(0, 0, 32)));
+    while solo.pass(Span::milliseconds(1)).fetches().is_empty() {}
+    expect_transfer_once_two_peers_have_deleted_the_window(&mut solo);
+}
+
+fn expect_transfer_once_two_peers_have_deleted_the_window(solo: &mut Solo) {
+    for peer in [2, 3] {
+        solo.stable_from(peer, 32, Digest::of(b"state"));
+        solo.peer(peer, PeerMessage::Status(solo.status(0, 32, 32)));
+    }
+    solo.pass(Span::milliseconds(200));
+    assert!(solo.replica().is_in_transfer());
+}
+
 /// TR-5: replica 0 answers at once, but only with the last decision that was asked for.
 #[test]
 fn useless_decision_costs_its_source_the_turn() {

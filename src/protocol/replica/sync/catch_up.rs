@@ -260,19 +260,15 @@ impl Synchroniser {
     /// Whether the correct peers have probably deleted the batch that this replica needs next.
     fn is_next_batch_gone(&self, core: &Core) -> bool {
         let next = core.executed().next();
-        let Some(decision) = core.certificates().decided(next) else { return false };
-        match self.fetches.attempts(Missing::Batch(decision.digest())) {
-            None | Some(0) => false,
-            // After the first attempt to fetch the batch, we consider it gone if `f + 1` peers
-            // report having deleted it. Waiting until a second attempt is needed would let a faulty
-            // peer keep us slow: it could retain the old batches, and send each one just before the
-            // timeout.
-            Some(1) => {
-                let deleted = core.others().filter(|peer| self.peers.has_deleted(*peer, next));
-                deleted.count() >= core.epoch.committee().weak_quorum()
-            }
-            Some(_) => true,
+
+        // The reports of `f + 1` peers are enough, whatever has become of our own fetches. A faulty
+        // peer can hold those, crowd them out, or answer each of them just in time.
+        let deleted = core.others().filter(|peer| self.peers.has_deleted(*peer, next));
+        if deleted.count() >= core.epoch.committee().weak_quorum() {
+            return true;
         }
+        let Some(decision) = core.certificates().decided(next) else { return false };
+        self.fetches.attempts(Missing::Batch(decision.digest())) > 1
     }
 
     /// Whether to ask a peer for a decision or its batch.

@@ -112,8 +112,8 @@ impl Fetches {
     }
 
     /// Returns the number of fetches of a missing item so far.
-    pub(super) fn attempts(&self, item: Missing) -> Option<usize> {
-        self.missing.get(&item).map(|search| search.attempts.total())
+    pub(super) fn attempts(&self, item: Missing) -> usize {
+        self.missing.get(&item).map_or(0, |search| search.attempts.total())
     }
 
     fn add(&mut self, item: Missing, whereabouts: Whereabouts, since: Instant) {
