@@ -130,6 +130,10 @@ pub(super) fn slow_down_all_disks(random: &mut Random, plan: &mut Plan) {
     let supported = ceiling.halved();
     let anywhere = Span(random.between(50_000, supported.0));
     plan.settings.max_view_change_timeout = Some(ceiling);
+
+    // A write then takes longer than the short timeouts of some plans. Its client would never count
+    // as served, and all others would send more for ever, faster than such a cluster can order.
+    plan.timeout = Span::seconds(super::draw::NEVER);
     plan.slowest_sync = Some(one_of(random, &[anywhere, supported, supported]));
 }
 

@@ -23,7 +23,7 @@ const REAL_SIGNATURES_EVERY: u64 = 100;
 const MAX_SLOW_CLUSTER: u16 = 6;
 
 /// A client timeout that no run reaches, in seconds.
-const NEVER: u64 = 100_000;
+pub(super) const NEVER: u64 = 100_000;
 
 /// Runs with `f` byzantine replicas, per thousand. Other runs have any number up to `f`.
 const F_BYZANTINE: u64 = 150;
