@@ -937,3 +937,30 @@ fn status_with_slots(solo: &Solo, states: &[SlotStatus]) -> quorate_message::Sta
     status.slots = List(states.to_vec());
     status
 }
+
+/// VC-8: a faulty primary has kept some decisions to itself, and lets one of them through now and
+/// then while its correct successors lack a quorum. If that counted as their progress, the timeout
+/// would never grow, and their views would stay too short for ever.
+#[test]
+fn batches_of_earlier_views_do_not_hide_a_stall() {
+    let mut solo = Solo::new(3);
+    let timeout = solo.replica().view_change_timeout();
+    let batches = Vec::from_iter((1..=4).map(|seq| (seq, solo.batch(seq))));
+    let prepared = batches.iter().map(|(seq, batch)| solo.any_prepared(0, *seq, batch.digest()));
+    let prepared = Vec::from_iter(prepared);
+    solo.submit_write(1, 1);
+
+    for (view, withheld) in (1..).zip(batches.chunks(2)) {
+        solo.others_complain(view);
+        solo.enter(view, prepared.clone());
+        for (seq, batch) in withheld {
+            for _ in 0..7 {
+                solo.others_send_status(view, solo.executed());
+                solo.pass(Span(timeout.0 / 5));
+            }
+            assert_eq!(solo.decide(0, *seq, batch).executed(), [*seq]);
+        }
+    }
+    solo.others_complain(3);
+    assert_eq!(solo.replica().view_change_timeout(), timeout.times(2));
+}

@@ -244,8 +244,8 @@ impl Watchdog {
     }
 
     /// Whether the primary has stalled: it is silent, or we have waited for it for two view-change
-    /// timeouts without executing any batch. A stall suggests that the timeout may be too short for
-    /// this network (VC-8).
+    /// timeouts without executing any batch of its own. A stall suggests that the timeout may be
+    /// too short for this network (VC-8).
     ///
     /// A single request that waits too long is no stall, because any client can cause that by
     /// overloading the primary, and could then drive up the timeout. But no client can keep a
@@ -254,7 +254,12 @@ impl Watchdog {
         let Some(since) = self.waiting_since(seen, core) else { return false };
         let is_silent =
             !core.views().is_primary() && self.silence_due(since, seen.peers, core) <= core.now;
-        let without_progress = core.now.since(since.max(self.last_progress));
+
+        // A faulty replica can have the batches of earlier views decided whenever it likes, so they
+        // do not show that this view works.
+        let has_own_batch = core.views().is_free(core.executed());
+        let stuck_since = if has_own_batch { since.max(self.last_progress) } else { since };
+        let without_progress = core.now.since(stuck_since);
         self.is_content(core)
             && (is_silent || without_progress >= self.timeouts.deadline().halved())
     }
