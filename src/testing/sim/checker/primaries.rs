@@ -2,7 +2,6 @@
 //! replicas can neither end a view nor choose the next one.
 
 use super::inspection::Observation;
-use super::members::max_faulty;
 use super::{Checker, Invariant};
 use quorate_core::types::{Epoch, Instant, ReplicaId, Span};
 use quorate_replica::{ReplicaSettings, ViewChangeReason};
