@@ -954,7 +954,7 @@ fn batches_of_earlier_views_do_not_hide_a_stall() {
         solo.others_complain(view);
         solo.enter(view, prepared.clone());
         for (seq, batch) in withheld {
-            for _ in 0..7 {
+            for _ in 0..8 {
                 solo.others_send_status(view, solo.executed());
                 solo.pass(Span(timeout.0 / 5));
             }

@@ -244,8 +244,8 @@ impl Watchdog {
     }
 
     /// Whether the primary has stalled: it is silent, or we have waited for it for two view-change
-    /// timeouts without executing any batch of its own. A stall suggests that the timeout may be
-    /// too short for this network (VC-8).
+    /// timeouts without executing any batch, or for three without one of its own. A stall suggests
+    /// that the timeout may be too short for this network (VC-8).
     ///
     /// A single request that waits too long is no stall, because any client can cause that by
     /// overloading the primary, and could then drive up the timeout. But no client can keep a
@@ -254,14 +254,14 @@ impl Watchdog {
         let Some(since) = self.waiting_since(seen, core) else { return false };
         let is_silent =
             !core.views().is_primary() && self.silence_due(since, seen.peers, core) <= core.now;
+        let timeout = self.timeouts.view_change();
+        let is_stuck = core.now.since(since.max(self.last_progress)) >= timeout.times(2);
 
         // A faulty replica can have the batches of earlier views decided whenever it likes, so they
-        // do not show that this view works.
+        // do not show that this view works. But they may be heavy, so they get some more time.
         let has_own_batch = core.views().is_free(core.executed());
-        let stuck_since = if has_own_batch { since.max(self.last_progress) } else { since };
-        let without_progress = core.now.since(stuck_since);
-        self.is_content(core)
-            && (is_silent || without_progress >= self.timeouts.deadline().halved())
+        let has_not_begun = !has_own_batch && core.now.since(since) >= timeout.times(3);
+        self.is_content(core) && (is_silent || is_stuck || has_not_begun)
     }
 
     /// Returns why there is no point in waiting for the primary of the current view (VC-21).
