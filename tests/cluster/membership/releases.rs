@@ -4,7 +4,6 @@
 //! `QUORATE_PREVIOUS` is the binary of the previous release. `QUORATE` replaces the current one.
 
 pub mod binaries;
-mod programs;
 mod switch;
 mod users;
 

@@ -100,7 +100,9 @@ pub async fn found_with_mixed_releases(directory: &Directory) {
     for (name, release) in
         [("acme", Previous), ("bolt", Previous), ("cora", Current), ("dune", Current)]
     {
-        let new = format!("party new {name} --address {name}.example:7100 --dir {name}");
+        // Release 0.8 knows no further clients.
+        let option = if matches!(release, Current) { "--first-client-only" } else { "" };
+        let new = format!("party new {name} --address {name}.example:7100 --dir {name} {option}");
         directory.run(release, &new).await;
     }
     let parties = "acme.party bolt.party cora.party dune.party --name trade";
@@ -110,11 +112,8 @@ pub async fn found_with_mixed_releases(directory: &Directory) {
     let id = old.id().0;
     let restore =
         format!("snapshot restore {snapshot} --cluster {OLD_CLUSTER_FILE} --cluster-id {id}");
-    // Release 0.7 gives a new cluster a smaller window by default. Only one party assembles the
-    // file, so that difference does no harm.
-    let values = "--set protocol_version=3 --set client_window=2048 --set client_kept_bytes=6MiB";
     for release in Release::BOTH {
-        let found = format!("{assemble} {values} --dir {release:?}-founded");
+        let found = format!("{assemble} --set protocol_version=3 --dir {release:?}-founded");
         directory.run(release, &found).await;
         let restore = format!("{restore} --party {parties} --dir {release:?}-restored");
         directory.run(release, &restore).await;
