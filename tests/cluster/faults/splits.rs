@@ -1,8 +1,9 @@
 //! "Split cluster" in docs/guides/runbooks.md, with two releases that store a policy differently.
 
+use crate::operation::system_services::start_service;
 use crate::support::{
-    Cluster, ReplicaProcesses, cluster_of_processes, frequent_checkpoints, start_processes,
-    status_of, until,
+    Background, Cluster, ReplicaProcesses, cluster_of_processes, frequent_checkpoints,
+    start_processes, status_of, until,
 };
 use quorate_client::internal::order_probe;
 use quorate_core::types::Seq;
@@ -10,6 +11,8 @@ use quorate_testkit::internal::{Processes, admin};
 use serde_json::Value;
 use std::fs;
 use std::process::Command;
+
+const FOLLOW: &str = "ledger follow ledger --config config/client-1.toml";
 
 /// CP-9, CP-11.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,7 +42,7 @@ async fn split_ends_when_a_killed_replica_goes_forward() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     let (cluster, mut old) = cluster_of_processes(frequent_checkpoints());
-    assert!(old.expect(0, "member verify 2").contains("has computed the same state"));
+    let _follower = start_service(&cluster, FOLLOW);
     old.expect(0, "policy set names/ write-once --admin-key keys/admin-0.key");
 
     // In the hardest case, the very first request of the check completes a checkpoint.
@@ -55,7 +58,7 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     // After SIGKILL, the replica has saved no later state, so it must execute its log again.
     old.kill(3);
     let _new = start_new_release(&cluster, &[3]);
-    assert!(old.expect(4, "member verify 3").contains("Upgrade no further replica"));
+    assert!(compare_releases(&cluster, 3, 4).contains("Upgrade no further replica"));
 
     // It then fetches the right state, and computes the later checkpoints like the others.
     let diverged_at = status_of(&old, 3).await.diverged_at.expect("it has diverged");
@@ -64,18 +67,18 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
         status_of(&old, 3).await.stable > diverged_at
     })
     .await;
-    old.expect(4, "member verify 3");
-    assert!(old.expect(3, "member verify 2").contains("Replica 3 reports a divergence"));
-    old.expect(2, "member verify 9");
+    assert!(compare_releases(&cluster, 3, 4).contains("Upgrade no further replica"));
+    compare_releases(&cluster, 9, 2);
 }
 
 /// While a replica of a busy cluster restarts, the others move on. It then fetches a state over
 /// whatever it has computed. A hostile client can bring that about on purpose.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: CI runs it in a release build"]
-async fn check_of_a_replica_that_has_fetched_a_state_is_left_to_the_ledger() {
+async fn check_is_conclusive_although_the_replica_has_fetched_a_state() {
     let (cluster, mut old) = cluster_of_processes(frequent_checkpoints());
     let client = cluster.client(1).await;
+    let _follower = start_service(&cluster, FOLLOW);
     for is_disputed in [false, true] {
         old.kill(3);
         if is_disputed {
@@ -85,15 +88,9 @@ async fn check_of_a_replica_that_has_fetched_a_state_is_left_to_the_ledger() {
             client.put("busy", "cluster").await.expect("three replicas run");
         }
         let mut new = start_new_release(&cluster, &[3]);
-
-        assert!(old.expect(3, "member verify 3").contains("it is unknown whether its release"));
-
-        // These are the steps of the guide.
-        old.expect(0, "ledger follow check --once");
-        assert_eq!(
-            run_new_release(&cluster, "ledger verify check --require-from 1"),
-            if is_disputed { 4 } else { 0 }
-        );
+        let verdict = compare_releases(&cluster, 3, if is_disputed { 4 } else { 0 });
+        let expected = if is_disputed { "does not accept the ledger" } else { "Both releases" };
+        assert!(verdict.contains(expected), "{verdict}");
         new.kill(3);
         old.start(3).expect("the replica starts");
     }
@@ -104,13 +101,13 @@ async fn check_of_a_replica_that_has_fetched_a_state_is_left_to_the_ledger() {
 #[ignore = "slow: CI runs it in a release build"]
 async fn check_does_not_succeed_by_outvoting_the_old_release() {
     let cluster = Cluster::create_files(frequent_checkpoints());
-    let old = start_processes(&cluster, &[1]);
+    let _old = start_processes(&cluster, &[1]);
     let new = start_new_release(&cluster, &[0, 2, 3]);
+    let _follower = Background::spawn(&mut command_of_new_release(&cluster, FOLLOW));
     new.expect(0, "policy set names/ write-once --admin-key keys/admin-0.key");
 
-    assert!(new.expect(3, "member verify 2").contains("Replica 1 reports a divergence"));
-
-    old.expect(4, "ledger follow check --once");
+    let verdict = compare_releases(&cluster, 2, 4);
+    assert!(verdict.contains("does not accept the ledger"), "{verdict}");
 }
 
 /// `repair` gets the processes of the old release, 0 and 1, and those of the new one, 2 and 3.
@@ -165,12 +162,21 @@ fn assert_split_is_named(processes: &ReplicaProcesses) {
     assert!(metrics.contains("quorate_is_split 1"), "{metrics}");
 }
 
-/// Returns the exit code of a command that the program of [`start_new_release`] runs.
-fn run_new_release(cluster: &Cluster, line: &str) -> i32 {
+/// Runs the check of the upgrade guide with the new release, and requires this exit code.
+fn compare_releases(cluster: &Cluster, replica: u16, code: i32) -> String {
+    let check = format!("member verify {replica} --ledger ledger --config config/client-0.toml");
+    let mut command = command_of_new_release(cluster, &check);
+    let output = command.args(["--previous", env!("CARGO_BIN_EXE_quorate")]).output();
+    let output = output.expect("the binary starts");
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    String::from_utf8([output.stdout, output.stderr].concat()).expect("text")
+}
+
+/// A command of the program of [`start_new_release`].
+fn command_of_new_release(cluster: &Cluster, line: &str) -> Command {
     let mut command = Command::new(cluster.layout.directory.join("quorate-new"));
     command.current_dir(&cluster.layout.directory).args(line.split_whitespace());
-    let output = command.args(["--config", "config/client-0.toml"]).output();
-    output.expect("the binary starts").status.code().expect("it exits by itself")
+    command
 }
 
 /// Starts replicas from a copy of the binary in which one letter of a key differs.
