@@ -3,7 +3,6 @@
 pub mod download;
 pub mod evidence;
 pub mod ledger;
-pub mod metrics;
 pub mod offline;
 pub mod receipt;
 pub mod restore;

@@ -40,7 +40,7 @@ impl OfflineArgs {
             None => configuration(globals, NO_CLUSTER_ID)?.cluster.id(),
         };
         let mut file = load_trusted(&path, expected)?;
-        if self.cluster.is_some() && globals.config_path().is_ok() {
+        if self.cluster.is_some() && globals.client_config_path().is_ok() {
             let own = globals.config()?.cluster;
             if own.id() == expected {
                 file = with_most_epochs(own, file, &path)?;
@@ -63,7 +63,7 @@ impl RestoredArgs {
     /// The file of the cluster that was restored from `old`. Anyone can write a file that claims a
     /// restore, so only the user's own files count, and never `--cluster`.
     pub fn successor(&self, globals: &Globals, old: ClusterId) -> Result<Option<PathBuf>, Failure> {
-        if self.restored.is_some() || globals.config_path().is_err() {
+        if self.restored.is_some() || globals.client_config_path().is_err() {
             return Ok(self.restored.clone());
         }
         let config = globals.config()?;
@@ -127,7 +127,7 @@ const NO_CLUSTER_ID: &str = "no cluster id, and anyone can make up a cluster fil
 
 /// The client's configuration, in place of an option that is missing.
 pub fn configuration(globals: &Globals, missing: &str) -> Result<ClientConfig, Failure> {
-    globals.config_path().map_err(|_| Failure::usage(missing))?;
+    globals.client_config_path().map_err(|_| Failure::usage(missing))?;
     globals.config()
 }
 

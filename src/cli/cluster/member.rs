@@ -2,7 +2,7 @@
 
 use super::proposing::{Proposing, query_overview};
 use super::request_files::{Fingerprint, NewRequest, require_writable};
-use crate::commands::{packaged_data, start_command};
+use crate::commands::{PACKAGED_DIRECTORY, packaged_data, start_command};
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::{Args, Subcommand};
@@ -10,7 +10,7 @@ use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::PublicFile;
 use quorate_admin::governance::members::{ListedReplica, Membership};
 use quorate_admin::store_output::display_bytes;
-use quorate_admin::upgrade::{CheckError, MatchedState, check_replica, find_diverged};
+use quorate_admin::upgrade::{CheckError, Replay, reach_checkpoint};
 use quorate_client::ConnectError;
 use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, init_replica};
@@ -18,11 +18,12 @@ use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
 use quorate_message::address::is_address;
 use quorate_message::{CommandRefusal, ReplicaRequest};
+use quorate_node::internal::{ReplicaConfig, permit_recovery};
 use serde_json::json;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-/// List, add, replace, remove or verify the replicas of a cluster
+/// List, add, replace, remove, recover or verify the replicas of a cluster
 #[derive(Subcommand)]
 pub enum Command {
     /// List the members and any pending change
@@ -88,20 +89,35 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate member renew-keys --admin-key keys/admin.key")]
     RenewKeys(Proposing),
-    /// Check that a replica computes the same state as the others, e.g. after its upgrade
+    /// Permit the replica on this host to recover once from an empty data directory
     ///
-    /// Sends requests that change no data, until the cluster reaches its next checkpoint. The check
-    /// succeeds if the replica has fetched no state since its start, and has computed the same state
-    /// at that checkpoint as the others. All of them must confirm that, or f + 1 that run another
-    /// release. The command waits for up to five minutes, unless you pass --timeout.
+    /// A replica that finds its data directory empty refuses to start, because its volume may just
+    /// not be mounted. If the data is really lost, run this command, and start the replica. It then
+    /// fetches the data from the others, and gets a new voting key, after which its old data is
+    /// useless. The default of --config is /etc/quorate/config/replica.toml.
     #[command(after_help = "Examples:
-  quorate member verify 2
+  quorate member recover
+  quorate member recover --config config/replica-2.toml")]
+    Recover,
+    /// Check that a replica's new release computes the same results as the previous one
+    ///
+    /// Sends requests that change no data, until the replica has reached the cluster's next
+    /// checkpoint. Then this binary and the previous one each execute the whole ledger, and must
+    /// both arrive at the states that the replicas have signed. The command waits for up to five
+    /// minutes for the replica and for the ledger's follower, unless you pass --timeout.
+    #[command(after_help = "Examples:
+  quorate member verify 2 --previous ./quorate-previous --ledger /var/lib/quorate-ledger/ledger
 
-Exits with 4 if the replica has diverged, or if the cluster is split, and with 3 if the check is
-inconclusive.")]
+Exits with 4 if the releases disagree, and with 3 if the replica or the follower is not done in time.")]
     Verify {
         /// ID of the replica
         id: u16,
+        /// The binary of the previous release
+        #[arg(long, value_name = "FILE")]
+        previous: PathBuf,
+        /// A ledger whose follower is running, and has been since before the upgrade
+        #[arg(long, value_name = "DIR")]
+        ledger: PathBuf,
     },
 }
 
@@ -158,7 +174,10 @@ impl Command {
                 let text = format!("epoch {epoch}: {state}\n\n{}\n", table(&members));
                 globals.output().print(&text, &members)
             }
-            Command::Verify { id } => verify(globals, ReplicaId(id)),
+            Command::Recover => recover(globals),
+            Command::Verify { id, previous, ledger } => {
+                verify(globals, ReplicaId(id), &previous, &ledger)
+            }
             Command::RenewKeys(proposing) => {
                 proposing.run(globals, |planner| planner.renew_voting_keys())
             }
@@ -175,36 +194,52 @@ impl Command {
     }
 }
 
-fn verify(globals: &Globals, replica: ReplicaId) -> Result<(), Failure> {
+fn recover(globals: &Globals) -> Result<(), Failure> {
+    let packaged = Path::new(PACKAGED_DIRECTORY).join("config/replica.toml");
+    let data = ReplicaConfig::load(globals.config_path().unwrap_or(&packaged))?.data;
+    let directory = data.display();
+    let is_permitted = permit_recovery(&data).map_err(|error| {
+        Failure::local(format!("cannot write to {directory} ({error}): run this command as root"))
+    })?;
+    if !is_permitted {
+        return Err(Failure::refused(format!(
+            "{directory} still has the replica's data: if that is damaged or an old copy, stop the \
+             replica, move everything out of that directory, and repeat this command"
+        )));
+    }
+    let text = format!("The replica may recover into {directory} once. Start it now.\n");
+    globals.output().print(&text, &json!({ "data": data }))
+}
+
+fn verify(
+    globals: &Globals,
+    replica: ReplicaId,
+    previous: &Path,
+    ledger: &Path,
+) -> Result<(), Failure> {
     let timeout = globals.timeout().unwrap_or(VERIFY_TIMEOUT);
+    let deadline = Instant::now() + timeout;
     let survey =
         Survey::new(globals.client_builder()?, STATUS_TIMEOUT).map_err(ConnectError::from)?;
-    let (checked, diverged) = globals.with_client(async |client| {
+    let (status, checkpoint) = globals.with_client(async |client| {
         if let Some(Err(silence)) = survey.statuses().await.get(&replica) {
             note!("quorate: {silence}; waiting up to {timeout:?} for it to start");
         }
-        let checked = check_replica(client, &survey, replica, timeout).await;
-        Ok((checked, find_diverged(&survey, replica).await))
+        Ok(reach_checkpoint(client, &survey, replica, deadline).await?)
     })?;
-    let warnings = diverged.iter().map(|id| format!("\nReplica {id} reports a divergence."));
-    let warnings = String::from_iter(warnings);
-    let matched = checked.map_err(|error| {
-        let failure = Failure::from(error);
-        Failure { message: failure.message + &warnings, ..failure }
-    })?;
+    let own = std::env::current_exe().map_err(Failure::local)?;
+    let config = globals.client_config_path()?;
+    let replay = Replay { ledger, config: &config, checkpoint, deadline };
+    let first = replay.with(&own)?.max(replay.with(previous)?);
 
-    let MatchedState { version, checkpoint } = &matched;
+    let version = status.version;
     let text = format!(
-        "Replica {replica} (release {}) has computed the same state as the others, at checkpoint \
-         {checkpoint}.{warnings}\n",
+        "Replica {replica} (release {}) has reached checkpoint {checkpoint}.\n\
+         Both releases compute the signed results of the batches {first} to {checkpoint}.\n",
         display_bytes(version.as_bytes())
     );
-    let json = json!({
-        "replica": replica,
-        "version": version,
-        "checkpoint": checkpoint,
-        "diverged": diverged,
-    });
+    let json =
+        json!({ "replica": replica, "version": version, "first": first, "checkpoint": checkpoint });
     globals.output().print(&text, &json)
 }
 
@@ -213,12 +248,11 @@ impl From<CheckError> for Failure {
         match error {
             CheckError::Client(error) => error.into(),
             CheckError::NoMember(_) => Failure::usage(error),
-            CheckError::OldRelease(_) => Failure::refused(error),
-            CheckError::Restarted(_)
-            | CheckError::Timeout(_)
-            | CheckError::Fetched { .. }
-            | CheckError::Unconfirmed { .. } => Failure::no_quorum(error),
-            CheckError::Diverged { .. } | CheckError::Split => Failure::not_verified(error),
+            CheckError::Unusable { .. } => Failure::local(error),
+            CheckError::Timeout(_) | CheckError::LedgerBehind(_) => Failure::no_quorum(error),
+            CheckError::Diverged { .. } | CheckError::Split | CheckError::Disagreement { .. } => {
+                Failure::not_verified(error)
+            }
         }
     }
 }

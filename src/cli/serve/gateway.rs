@@ -2,6 +2,7 @@
 
 use super::directories::Directories;
 use super::listening::{Listening, resolve};
+use super::metrics::MetricsAddress;
 use super::replica::{raise_file_limit, start_logging};
 use crate::globals::Globals;
 use crate::signals::Stops;
@@ -45,9 +46,8 @@ pub struct Serve {
     /// client will forget all other gateways.
     #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = parse_url)]
     advertise: Vec<String>,
-    /// Also serve the metrics and health checks at this address, without TLS
-    #[arg(long, value_name = "HOST:PORT", value_parser = resolve)]
-    metrics: Option<SocketAddr>,
+    #[command(flatten)]
+    metrics: MetricsAddress,
     /// Let every application on this gateway open and approve change requests on behalf of this
     /// client's party; see 'quorate consent'
     #[arg(long)]
@@ -168,20 +168,13 @@ fn parse_url(text: &str) -> Result<String, String> {
     Ok(text.trim_end_matches('/').to_owned())
 }
 
-async fn bind(address: SocketAddr, option: &str) -> Result<TcpListener, Failure> {
+async fn bind(address: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(address).await.map_err(|error| {
         let problem =
-            format!("cannot listen at {address} ({error}): choose another address with {option}");
+            format!("cannot listen at {address} ({error}): choose another address with --listen");
         // After a boot, the address may not be configured yet.
         Failure::new(Exit::Temporary, problem)
     })
-}
-
-async fn serve_pages(gateway: &Gateway, listener: Option<TcpListener>) {
-    match listener {
-        Some(listener) => gateway.serve_pages(listener).await,
-        None => std::future::pending().await,
-    }
 }
 
 impl Serve {
@@ -197,7 +190,7 @@ impl Serve {
             )),
             Address::Tcp(address) => {
                 security.require_for(*address)?;
-                let listener = bind(*address, "--listen").await?;
+                let listener = bind(*address).await?;
                 if !security.checks_callers() {
                     tracing::warn!(
                         "every user of this host can use the gateway, and act with its key: to keep \
@@ -222,10 +215,6 @@ impl Serve {
         let served = runtime.block_on(async {
             let mut stops = Stops::new()?;
             let listener = self.listen(&security).await?;
-            let pages = match self.metrics {
-                Some(address) => Some(bind(address, "--metrics").await?),
-                None => None,
-            };
             let address = listener.endpoint()?;
             let cluster = builder.directory().cluster();
             let client = builder.connect().await?;
@@ -241,7 +230,7 @@ impl Serve {
             globals.output().announce(&format!("Serving etcd clients at {address}."), &listening);
             let served = tokio::select! {
                 served = listener.serve(&gateway, security) => served.map_err(Failure::from),
-                () = serve_pages(&gateway, pages) => Ok(()),
+                () = async { gateway.serve_pages(self.metrics.listen().await).await } => Ok(()),
                 () = stops.next() => Ok(()),
             };
             client.close().await;

@@ -6,6 +6,7 @@ pub mod directories;
 #[cfg(feature = "gateway")]
 pub mod gateway;
 pub mod listening;
+pub mod metrics;
 pub mod node;
 pub mod replica;
 #[cfg(feature = "gateway")]

@@ -1,6 +1,7 @@
 //! `quorate node`: runs one replica.
 
 use super::directories::Directories;
+use super::metrics::MetricsHost;
 use super::replica::ServeArgs;
 use crate::Failure;
 use crate::globals::Globals;
@@ -24,12 +25,15 @@ pub struct Run {
     args: ServeArgs,
     #[command(flatten)]
     directories: Directories,
+    #[command(flatten)]
+    metrics: MetricsHost,
 }
 
 impl Run {
     pub fn run(&self, globals: &Globals, service: Arc<dyn RawService>) -> Result<(), Failure> {
-        let config =
+        let mut config =
             ReplicaConfig::load_for_service(globals.config_path()?, &(&self.directories).into())?;
-        self.args.run(config, |node| node.raw_service(service))
+        config.admin = self.metrics.apply_to(config.admin);
+        self.args.run(config, |node| node.raw_service(service).wait_for_admin_address())
     }
 }

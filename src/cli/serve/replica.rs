@@ -20,8 +20,8 @@ pub struct ServeArgs {
     ///
     /// If the data directory is empty although this replica has run before, the replica fetches the
     /// state from the others. It votes again once the cluster has switched to new voting keys (a
-    /// new epoch). Existing data is never moved or deleted, so this flag can stay in a systemd unit
-    /// or a pod's arguments.
+    /// new epoch). Existing data is never moved or deleted. Don't leave this flag in a systemd unit,
+    /// because a volume that is not mounted looks like a lost disk: use 'quorate member recover'.
     #[arg(long)]
     recover: bool,
     /// Also stop when standard input closes, e.g. because the parent process exited

@@ -33,9 +33,6 @@ pub enum Command {
         /// of the cluster, these are kept
         #[arg(long, value_name = "FILE")]
         cluster: PathBuf,
-        /// Do not wait for the first voting key, because the replica will start with --recover
-        #[arg(long)]
-        recover: bool,
         #[command(flatten)]
         mount: Mount,
     },
@@ -79,15 +76,12 @@ impl Command {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let output = globals.output();
         match self {
-            Command::Prepare { cluster, recover, mount } => {
+            Command::Prepare { cluster, mount } => {
                 let volume = Volume(&mount.dir);
                 let installed = volume.prepare(cluster)?;
                 let file = volume.cluster().display().to_string();
                 let text = format!("{file} proves {}.\n", installed.describe_epoch());
                 output.print(&text, &Installed { file })?;
-                if *recover {
-                    return Ok(());
-                }
                 on_runtime(await_first_key(&volume, output)).map_err(Failure::beside_answer)
             }
             Command::Receive { content, founder, mount } => {
@@ -117,9 +111,11 @@ async fn await_first_key(volume: &Volume<'_>, output: Output) -> Result<(), Fail
          If this replica has never run, send its keys/replica.key to 'quorate volume receive first-key'.\n\
          For a restored cluster, first send config/base.state to 'quorate volume receive base-state'.\n\
          If it ran before, never send that key again: attach its volume, or, if the data is lost, \
-         pass --recover (in the Helm chart: recover=true)."
+         run 'quorate member recover'."
     );
-    while !volume.first_key().exists() {
+
+    // A permit to recover is a file in the data directory.
+    while !volume.first_key().exists() && !volume.has_data()? {
         if tokio::time::timeout(POLL_INTERVAL, stops.next()).await.is_ok() {
             return Err(Failure::local("stopped before the first voting key arrived"));
         }
@@ -127,7 +123,7 @@ async fn await_first_key(volume: &Volume<'_>, output: Output) -> Result<(), Fail
     // The container ends with this process, and would kill the command that sent the key before it
     // reports success.
     tokio::time::sleep(10 * POLL_INTERVAL).await;
-    narrate!(output, "The first voting key has arrived.");
+    narrate!(output, "The replica may start.");
     Ok(())
 }
 

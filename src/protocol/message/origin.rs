@@ -33,7 +33,8 @@ pub enum ClientConflict {
     Numbers,
     #[error(
         "a restored client of another owner has the name {0}: choose another name for that party, or \
-         fewer --clients for a trial"
+         fewer --clients for a trial. If it is a party's further client, that party can pass \
+         --first-client-only to 'quorate party new'"
     )]
     Name(Name),
     #[error(

@@ -29,7 +29,7 @@ pub enum VolumeError {
     ClusterFile(#[from] ConfigError),
     #[error(
         "{0} has data, so this is not the replica's first start, and it takes no first key. If it \
-         started with --recover, it gets a new voting key once a quorum of the others runs"
+         may recover, it gets a new voting key once a quorum of the others runs"
     )]
     HasData(PathBuf),
     #[error(

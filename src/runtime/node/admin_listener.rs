@@ -11,11 +11,39 @@ use hyper_util::rt::TokioIo;
 use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES};
 use quorate_net::strangers::Strangers;
 use std::convert::Infallible;
+use std::io::Write;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
+
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// A request whose body is not read.
 pub(super) type Request = hyper::Request<Incoming>;
+
+/// Waits until we can listen at one of these addresses. Neither a missing network for monitoring,
+/// nor whoever has taken the port, must keep a service from its real work.
+pub async fn listen_patiently(addresses: &[SocketAddr]) -> TcpListener {
+    loop {
+        let mut problem = String::new();
+        for address in addresses {
+            match TcpListener::bind(address).await {
+                Ok(listener) => return listener,
+                Err(error) => problem = format!("cannot serve metrics at {address} ({error})"),
+            }
+        }
+        let warning = format!("{problem}: free that address, or choose another one; retrying");
+
+        // The commands for backups have no log, and report on standard error.
+        if tracing::dispatcher::has_been_set() {
+            tracing::warn!("{warning}");
+        } else {
+            drop(writeln!(std::io::stderr(), "quorate: warning: {warning}"));
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
 
 /// Serves HTTP requests until the task is aborted, which closes all connections.
 pub(super) async fn serve(
@@ -57,8 +85,6 @@ pub async fn serve_metrics(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::SocketAddr;
-    use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 

@@ -24,6 +24,8 @@ pub struct NodeBuilder {
     pub(crate) listen: SocketAddr,
     pub(crate) service: Arc<dyn RawService>,
     pub(crate) recover: bool,
+    /// Whether the node also starts if it cannot listen at its admin address yet.
+    waits_for_admin: bool,
     pub(crate) interceptor: Arc<dyn Interceptor>,
     pub(crate) inspector: Option<Arc<dyn Inspector>>,
     pub(crate) clock_ahead: Duration,
@@ -58,9 +60,12 @@ impl NodeBuilder {
     /// cores, and sizes the threads that check signatures by it.
     pub async fn start(self) -> Result<Node, NodeError> {
         let address = self.config.admin;
-        let admin = TcpListener::bind(address)
-            .await
-            .map_err(|error| NodeError::Listen { address, error })?;
+        let admin = match TcpListener::bind(address).await {
+            Err(error) if !self.waits_for_admin => {
+                return Err(NodeError::Listen { address, error });
+            }
+            bound => bound.ok(),
+        };
         let caller = CallerResources { runtime: tokio::runtime::Handle::current(), admin };
         let service = Arc::clone(&self.service);
         let (started, node) = oneshot::channel();
@@ -82,10 +87,15 @@ impl NodeBuilder {
             config,
             service: Arc::new(KeyValue),
             recover: false,
+            waits_for_admin: false,
             interceptor: Arc::new(Unchanged),
             inspector: None,
             clock_ahead: Duration::ZERO,
         })
+    }
+
+    pub fn wait_for_admin_address(self) -> NodeBuilder {
+        NodeBuilder { waits_for_admin: true, ..self }
     }
 
     pub fn raw_service(self, service: Arc<dyn RawService>) -> NodeBuilder {

@@ -85,8 +85,8 @@ pub enum NodeError {
     /// The data directory is empty, and the first voting key was used before.
     #[error(
         "the data directory is empty, but this replica ran before: its volume is not mounted, \
-         `data` in its file is wrong, or it lost its data. If the data is lost, start it with \
-         --recover"
+         `data` in its file is wrong, or it lost its data. Only if the data is lost, run \
+         'quorate member recover', and start the replica again"
     )]
     NoVotingKey,
     /// The file of the first voting key cannot be deleted, or has come back.
@@ -102,7 +102,8 @@ pub enum NodeError {
         "cannot delete the first voting key {path} ({error}), so this replica does not vote: after \
          a lost disk, it could vote twice. The data directory has the key now. Remove the file and \
          whatever restores it, such as a mounted secret, and start the replica again. If it has \
-         ever voted with another data directory, also empty this one, and pass --recover"
+         ever voted with another data directory, also empty this one, and run 'quorate member \
+         recover'"
     )]
     FirstKeyRemains {
         /// The key file.
@@ -132,7 +133,8 @@ pub enum NodeError {
         "this replica's disk lost data or holds an old copy, or two processes run with its keys: \
          its log lacks signatures that peers hold, or is older than its state. It must not vote \
          with this log. Stop any other process with its keys, move everything out of the data \
-         directory, and start this one with --recover: it votes again in the next epoch"
+         directory, run 'quorate member recover', and start this one: it votes again in the next \
+         epoch"
     )]
     RolledBack,
     /// The data directory belongs to another service.

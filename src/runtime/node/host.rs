@@ -53,6 +53,8 @@ pub(super) struct NodeHost {
     pub(super) is_disk_full: bool,
     /// The file of the first voting key. The data directory has the key after the first step.
     pub(super) first_key: Option<FirstKey>,
+    /// An empty file that exists from the start until an orderly stop.
+    pub(super) running_file: std::path::PathBuf,
     pub(super) epoch: Epoch,
     pub(super) cluster_file: FileFollower,
     pub(super) is_cluster_file_stale: bool,
@@ -149,6 +151,9 @@ impl NodeHost {
             Ok(()) => "stopped".to_owned(),
             Err(error) => format!("stopped: {error}"),
         };
+        if result.is_ok() {
+            drop(std::fs::remove_file(&self.running_file));
+        }
         self.publish_now(&replica, RunState::Stopped(text));
         result
     }

@@ -100,8 +100,9 @@ pub use running::Node;
 /// For Quorate's own binary and tests. Not part of the public API.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::admin_listener::serve_metrics;
+    pub use crate::admin_listener::{listen_patiently, serve_metrics};
     pub use crate::config::{LogFormat, LogSettings, ReplicaConfig, StorageSettings};
+    pub use crate::first_key::permit_recovery;
     pub use crate::incidents::{DismissError, Dismissal, dismiss};
     pub use crate::interceptor::{Inspector, Interceptor};
     pub use crate::salvage::{SalvageError, SavedDisk, save_disk};

@@ -184,6 +184,8 @@ metrics! {
     disk_scrubbed_bytes: Counter,
     /// When the process started, since 1970
     pub(super) start_time_seconds: Gauge<f64, AtomicU64>,
+    /// The same time if the previous process has crashed or was killed, and otherwise 0
+    pub(super) start_after_crash_time_seconds: Gauge<f64, AtomicU64>,
     /// Resident memory of the process; 0 on other systems than Linux
     resident_memory_bytes: Gauge,
     /// Current epoch. It ends when members or parameters change, or a disk was lost

@@ -1,5 +1,6 @@
 //! Assembles a node, and runs its event loop on a thread of its own.
 
+use super::admin_listener::listen_patiently;
 use super::clock::Clock;
 use super::connections::{self, ConnectionContext};
 use super::file_limit::fit_connections;
@@ -47,8 +48,8 @@ const MAX_POOL_THREADS: usize = 8;
 pub(super) struct CallerResources {
     /// Runs the tasks that must not wait for the event loop.
     pub(super) runtime: runtime::Handle,
-    /// Listener of the admin address.
-    pub(super) admin: TcpListener,
+    /// Listener of the admin address, unless that address is not available yet.
+    pub(super) admin: Option<TcpListener>,
 }
 
 impl CallerResources {
@@ -164,10 +165,8 @@ async fn assemble(
     let mut acceptor = listen(&io_runtime, &caller.runtime, &endpoint, options.listen).await?;
     let address = acceptor.local_addr();
     let closed = Box::pin(acceptor.closed());
-    let admin = caller
-        .admin
-        .local_addr()
-        .map_err(|error| NodeError::Listen { address: config.admin, error })?;
+    let bound = caller.admin.as_ref().and_then(|listener| listener.local_addr().ok());
+    let admin = bound.unwrap_or(config.admin);
 
     let clock = Clock::start().ahead_by(options.clock_ahead);
     let metrics = Arc::new(Metrics::new(Arc::clone(endpoint.directory())));
@@ -194,8 +193,13 @@ async fn assemble(
     let owner = storage::DiskOwner { cluster, replica: id };
     let (mut storage, mut found) =
         open_storage(&config.data, owner, storage_options, server.on_saved())?;
-    let first_key = FirstKey(config.key_files.key);
-    first_key.check(&found.disk, keys.first.is_some(), options.recover)?;
+    let first_key = FirstKey::new(config.key_files.key, &config.data);
+
+    // Whoever permits a recovery says that this replica has voted before. A file with its first key
+    // must then have come back from a backup.
+    let is_permitted = first_key.is_recovery_permitted();
+    let first = keys.first.filter(|_| !is_permitted);
+    first_key.check(&found.disk, first.is_some(), options.recover || is_permitted)?;
     if let Some(lost) = LostProofs::of(&found.disk, &genesis)? {
         let complete = lost_proofs::fetch(lost, &endpoint, &mut acceptor).await;
         for (epoch, proof) in complete.put_back(&mut found.disk) {
@@ -206,8 +210,7 @@ async fn assemble(
     // A replica that joins draws another key, so that an old copy of this file cannot vote. To it,
     // the file only says that this is the first start.
     let is_listed = genesis.identities.get(usize::from(id.0)) == Some(&keys.identity_key.public());
-    let first_secret =
-        keys.first.filter(|_| is_listed).map(|key| VotingSecret::new(|| *key.seed()));
+    let first_secret = first.filter(|_| is_listed).map(|key| VotingSecret::new(|| *key.seed()));
     let mut disk = DiskContents::verify_with(
         genesis,
         found.disk,
@@ -244,6 +247,13 @@ async fn assemble(
         .map_err(|error| NodeError::Incidents(config.data.clone(), error))?;
     let evidence = incidents.evidence(&replica);
     let mut monitor = Monitor::new(Arc::clone(&metrics));
+    let running_file = config.data.join("running");
+    if running_file.exists() {
+        metrics.start_after_crash_time_seconds.set(metrics.start_time_seconds.get());
+    }
+
+    // This file only serves an alert, so a full disk must not keep the replica down.
+    drop(std::fs::write(&running_file, ""));
     let peers = Arc::new(PeerConnections::default());
     let shared_keys = Default::default();
     let sources = StatusSources {
@@ -285,6 +295,7 @@ async fn assemble(
         checkpoint_write_error: None,
         is_disk_full: false,
         first_key: Some(first_key),
+        running_file,
         epoch: replica.epoch().number(),
         cluster_file: FileFollower::new(&config.followed_path, proven),
         is_cluster_file_stale: true,
@@ -322,7 +333,13 @@ async fn assemble(
     };
     let mut allowed_hosts = config.admin_allowed_hosts;
     allowed_hosts.push(config.address.rsplit_once(':').map_or("", |(host, _)| host).to_owned());
-    let admin_server = admin::serve(caller.admin, admin_limits, sources, allowed_hosts);
+    let admin_server = async move {
+        let listener = match caller.admin {
+            Some(listener) => listener,
+            None => listen_patiently(&[admin]).await,
+        };
+        admin::serve(listener, admin_limits, sources, allowed_hosts).await;
+    };
     tasks.spawn_on(admin_server, &caller.runtime);
     tracing::info!(replica = id.0, name, %address, %admin, "started");
     let (result, ended) = oneshot::channel();

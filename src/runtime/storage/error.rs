@@ -6,9 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// Advice for data that can no longer be used.
-const RECOVER: &str = "check the disk, move everything out of the data directory, and start this \
-     replica with --recover: it fetches the state from the other replicas. Recover one \
-     replica at a time";
+const RECOVER: &str = "check the disk, move everything out of the data directory, run \
+     'quorate member recover', and start this replica: it fetches the state from the other replicas. \
+     Recover one replica at a time";
 
 /// A failed operation on the data directory.
 #[derive(Debug, thiserror::Error)]

@@ -61,6 +61,7 @@ pub use disk::Disk;
 pub use error::StorageError;
 pub use health::{DiskHealth, FileKind};
 pub use log::ArchiveReader;
+pub use log::KEY_FILE;
 pub use parallel::Cores;
 pub use state_writer::OnSaved;
 

@@ -100,7 +100,7 @@ async fn two_copies_of_one_replica_do_not_harm_others() {
         let ProcessError::Ended { status, tail, .. } = ended else { panic!("{ended}") };
         println!("{tail}");
         assert_eq!(status.code(), NOT_VERIFIED, "{tail}");
-        assert_has(&tail, &["lost data", "two processes", "with --recover"]);
+        assert_has(&tail, &["lost data", "two processes", "member recover"]);
         std::fs::remove_dir_all(cluster.config(usize::from(TWIN)).data).expect("it exists");
         processes.start_with(TWIN, &["--recover"]).expect("the replica starts");
     }

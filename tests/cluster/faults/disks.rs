@@ -110,7 +110,7 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     let bytes = fs::read(&segment).expect("the file exists");
     flip(&segment, bytes.iter().rposition(|byte| *byte != 0).expect("records"));
     let name = segment.display().to_string();
-    scenario.start_and_fail(LOCAL, &[&name, "is damaged at byte", "with --recover"]).await;
+    scenario.start_and_fail(LOCAL, &[&name, "is damaged at byte", "member recover"]).await;
     scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
     // Damaged data is not discarded.
     scenario.wait_until_ended(LOCAL, &[]).await;
@@ -129,7 +129,7 @@ async fn node_refuses_damaged_or_missing_log_and_recovers() {
     let segment = scenario.segments().pop().expect("a log file");
     fs::remove_file(&segment).expect("the file exists");
     let name = segment.display().to_string();
-    scenario.start_and_fail(LOCAL, &[&name, "is missing", "with --recover"]).await;
+    scenario.start_and_fail(LOCAL, &[&name, "is missing", "member recover"]).await;
     scenario.recover().await;
 }
 
@@ -175,12 +175,12 @@ async fn node_refuses_old_backup_or_empty_disk() {
     scenario.processes.kill(FAULTY);
     fs::remove_dir_all(&data).expect("the directory exists");
     copy_directory(&backup, &data);
-    scenario.start_and_fail(NOT_VERIFIED, &["lost data", "with --recover"]).await;
+    scenario.start_and_fail(NOT_VERIFIED, &["lost data", "member recover"]).await;
     scenario.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
     scenario.wait_until_ended(NOT_VERIFIED, &["an earlier start found"]).await;
 
     fs::remove_dir_all(&data).expect("the directory exists");
-    scenario.start_and_fail(NOT_VERIFIED, &["with --recover"]).await;
+    scenario.start_and_fail(NOT_VERIFIED, &["member recover"]).await;
     scenario.recover().await;
     // Without replica 0, the others need its votes.
     scenario.processes.kill(0);
@@ -486,10 +486,12 @@ impl Scenario {
         .await;
     }
 
-    /// Follows the advice in the message: starts the replica without data, with `--recover`.
+    /// Follows the advice in the message: starts the replica without data, and with a permit.
     async fn recover(&mut self) {
         fs::remove_dir_all(self.data()).expect("the directory exists");
-        self.processes.start_with(FAULTY, &["--recover"]).expect("the replica starts");
+        let recover = format!("member recover --config config/replica-{FAULTY}.toml");
+        crate::support::expect_exit(&self.cluster.layout, 0, &recover);
+        self.processes.start(FAULTY).expect("the replica starts");
         self.wait_until_caught_up().await;
     }
 }

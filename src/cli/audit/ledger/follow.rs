@@ -2,9 +2,9 @@
 
 use crate::Failure;
 use crate::audit::download::{self, Bandwidth};
-use crate::audit::metrics::{MetricsAddress, seconds};
 use crate::globals::Globals;
 use crate::serve::directories::Directories;
+use crate::serve::metrics::{MetricsAddress, seconds};
 use clap::Args;
 use indicatif::ProgressBar;
 use prometheus_client::metrics::gauge::Gauge;

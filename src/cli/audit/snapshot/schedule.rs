@@ -2,10 +2,10 @@
 
 use crate::Failure;
 use crate::audit::download::{self, Bandwidth};
-use crate::audit::metrics::{MetricsAddress, seconds};
 use crate::globals::Globals;
 use crate::output::{Output, now};
 use crate::serve::directories::Directories;
+use crate::serve::metrics::{MetricsAddress, seconds};
 use clap::Args;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;

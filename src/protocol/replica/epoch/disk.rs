@@ -112,7 +112,7 @@ impl DiskContents {
 
 /// Advice for data that can no longer be used.
 const RECOVER: &str =
-    "move everything out of the data directory, and start the node with --recover";
+    "move everything out of the data directory, run 'quorate member recover', and start the node";
 
 /// Why a replica cannot start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -385,5 +385,5 @@ fn damage_error_names_file_position_and_fix() {
     let text = error.to_string();
     assert!(text.contains("0000000000000003.log"), "{text}");
     assert!(text.contains(&format!("byte {}", sample.frames[1].0)), "{text}");
-    assert!(text.contains("with --recover"), "{text}");
+    assert!(text.contains("member recover"), "{text}");
 }

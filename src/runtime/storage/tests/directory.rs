@@ -106,7 +106,7 @@ fn states_without_log_are_refused() {
     fs::remove_dir_all(directory.path().join("log")).expect("it exists");
     let text = refusal(directory.path()).to_string();
     assert!(text.contains("manifest is missing"), "{text}");
-    assert!(text.contains("--recover"), "{text}");
+    assert!(text.contains("member recover"), "{text}");
 }
 
 /// S3: a lost state.

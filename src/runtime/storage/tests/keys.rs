@@ -26,7 +26,7 @@ fn with_key_file(files: &SimulatedFiles, from: &SimulatedFiles) -> SimulatedFile
 
 fn refusal(files: &SimulatedFiles) -> String {
     let text = open(files, SMALL).map(drop).expect_err("a refusal").to_string();
-    assert!(text.contains("--recover"), "{text}");
+    assert!(text.contains("member recover"), "{text}");
     text
 }
 
