@@ -412,7 +412,11 @@ def encode_details(tables):
 
 def encode_client(client, admin_names):
     name = client["name"]
-    if len(admin_names) == 1:
+    if "owner" in client:
+        owner = client["owner"]
+        if owner not in admin_names:
+            raise ValueError(f"the owner of the client {name!a} is not one of the admins")
+    elif len(admin_names) == 1:
         owner = admin_names[0]
     else:
         owner = name if name in admin_names else None

@@ -97,6 +97,7 @@ impl ClusterCommand {
             ClusterCommand::Party(command) => command.run(globals, &*service),
             ClusterCommand::Config(Config::Parameters(command)) => command.run(globals),
             ClusterCommand::Config(Config::Check(command)) => command.run(globals),
+            ClusterCommand::Config(Config::Monitoring(command)) => command.run(globals),
             ClusterCommand::Node(command) => command.run(globals, service),
             ClusterCommand::Status(command) => command.run(globals, encoding),
             ClusterCommand::Member(command) => command.run(globals),
@@ -109,12 +110,14 @@ impl ClusterCommand {
     }
 }
 
-/// Show or change parameters, and check configuration files
+/// Show or change parameters, and check or write configuration files
 #[derive(Subcommand)]
 enum Config {
     #[command(flatten)]
     Parameters(cluster::parameters::Command),
     Check(cluster::config_check::Check),
+    #[command(flatten)]
+    Monitoring(cluster::monitoring::Command),
 }
 
 static SERVICE_BINARY: OnceLock<String> = OnceLock::new();
@@ -125,7 +128,7 @@ pub fn binary_name() -> &'static str {
 }
 
 /// Where our systemd units expect the configuration, and the only data directory that they may write.
-const PACKAGED_DIRECTORY: &str = "/etc/quorate";
+pub const PACKAGED_DIRECTORY: &str = "/etc/quorate";
 const PACKAGED_DATA: &str = "/var/lib/quorate";
 
 /// The data directory for a replica whose files are in this directory, unless it is the usual one.
@@ -140,7 +143,9 @@ pub fn packaged_data(directory: &Path) -> Option<String> {
 pub fn start_command(config: &str) -> String {
     let packaged = Path::new(PACKAGED_DIRECTORY).join("config/replica.toml");
     if std::fs::canonicalize(config).is_ok_and(|path| path == packaged) {
-        return "systemctl enable --now quorate".to_owned();
+        let backups = Path::new(PACKAGED_DIRECTORY).join("keys/backup.key").exists();
+        let backups = if backups { " quorate-ledger quorate-snapshots" } else { "" };
+        return format!("quorate config metrics IP && systemctl enable --now quorate{backups}");
     }
     format!("{} node --config {config}", binary_name())
 }

@@ -148,7 +148,17 @@ macro_rules! local_errors {
     )*};
 }
 
-local_errors!(AdminKeyError, ConfigError, ConnectError, KeyError);
+local_errors!(AdminKeyError, ConfigError, KeyError);
+
+impl From<ConnectError> for Failure {
+    fn from(error: ConnectError) -> Failure {
+        match error {
+            ConnectError::NotListed => Failure::new(Exit::NotAuthorised, error),
+            ConnectError::UnknownId(_) => Failure::no_quorum(error),
+            _ => Failure::local(error),
+        }
+    }
+}
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {

@@ -1,5 +1,6 @@
 //! The options that work before and after every command, and the client that they describe.
 
+use crate::commands::PACKAGED_DIRECTORY;
 use crate::output::{Output, on_one_line};
 use crate::serve::directories::Directories;
 use crate::{Failure, files};
@@ -31,7 +32,8 @@ const HEADING: &str = "Global options";
 
 #[derive(Args)]
 pub struct Globals {
-    /// Configuration file of your client or replica
+    /// Configuration file of your client or replica [default, except for servers:
+    /// config/client.toml in ~/quorate or /etc/quorate]
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
     #[arg(env = "QUORATE_CONFIG", hide_env_values = true)]
     config: Option<PathBuf>,
@@ -131,15 +133,26 @@ impl Globals {
         })
     }
 
-    /// The configuration file, for a command that needs one.
+    /// The configuration file that the user has named. A server takes no other, because it must
+    /// never act as the party's first client by accident.
     pub fn config_path(&self) -> Result<&Path, Failure> {
         self.config.as_deref().ok_or_else(|| {
             Failure::usage("no configuration file: add --config FILE, or set QUORATE_CONFIG")
         })
     }
 
+    /// The configuration file of a command's client. By default, that is the party's first client.
+    pub fn client_config_path(&self) -> Result<PathBuf, Failure> {
+        self.config_path().map(Path::to_owned).or_else(|missing| {
+            let own = std::env::home_dir().map(|home| home.join("quorate"));
+            let directories = own.into_iter().chain([PACKAGED_DIRECTORY.into()]);
+            let mut files = directories.map(|directory| directory.join("config/client.toml"));
+            files.find(|file| file.exists()).ok_or(missing)
+        })
+    }
+
     pub fn config(&self) -> Result<ClientConfig, Failure> {
-        Ok(ClientConfig::load(self.config_path()?)?)
+        Ok(ClientConfig::load(&self.client_config_path()?)?)
     }
 
     /// Like [`Globals::config`], for a service that may have directories of its own.

@@ -52,6 +52,11 @@ const MISSING_COMMANDS: &[MissingCommand] = &[
     MissingCommand { name: "call", replacement: "consent", advice: NO_PROGRAMS },
     MissingCommand { name: "program", replacement: "consent", advice: NO_PROGRAMS },
     MissingCommand {
+        name: "client join",
+        replacement: "client",
+        advice: "'quorate client new' writes the configuration, and the client finds its ID by itself",
+    },
+    MissingCommand {
         name: "consent propose",
         replacement: "consent",
         advice: "use 'quorate consent request', which has the same options",

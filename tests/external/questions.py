@@ -458,7 +458,7 @@ def check_approvals(cluster):
     """cora proposes that echo replaces dune, but lets it take the place of acme's replica."""
 
     def new_party(name, host):
-        made = quorate(f"party new {name} --address {host}:{reserve_port(cluster.resources)} --dir {name}")
+        made = quorate(f"party new {name} --address {host}:{reserve_port(cluster.resources)} --dir {name} --first-client-only")
         return f"{name}.party --fingerprint " + re.search(r"Fingerprint: (\w+)", made)[1]
 
     def as_party(party, line):

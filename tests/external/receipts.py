@@ -849,7 +849,31 @@ def check_restore(cluster):
             assert "UNDONE" not in errors, errors
 
 
+def check_further_clients(resources):
+    """The cluster file of a founding names the owners of its further clients, and the cluster id covers them."""
+    parties = ["acme", "bolt", "cora", "dune"]
+    for party in parties:
+        quorate(f"party new {party} --address 127.0.0.1:{reserve_port(resources)} --dir founders/{party}")
+    quorate(f"party assemble {' '.join(f'{party}.party' for party in parties)} --name trade --dir founders")
+    for party in parties[:3]:
+        quorate(f"party join founders/cluster.toml --dir founders/{party} --admin-port {reserve_port(resources)}")
+        replica = subprocess.Popen([BINARY, "node", "--config", f"founders/{party}/config/replica.toml"], stderr=subprocess.DEVNULL)
+        resources.callback(replica.wait)
+        resources.callback(replica.kill)
+    config = Path("founders/acme/config/acme-app.toml")
+    quorate(f"put acme/price 7 --receipt founded.receipt --config {config} --timeout {DEADLINE_SECONDS}s")
+
+    receipt = Path("founded.receipt").read_bytes()
+    text = Path("founders/cluster.toml").read_text()
+    trusted = f"--cluster-id {tomllib.loads(config.read_text())['cluster_id']}"
+    judge("further client", VALID, receipt, text, trusted)
+    judge("other owner", NOT_PROVEN, receipt, text.replace('owner = "acme"', 'owner = "bolt"'), trusted)
+    judge("no owner", NOT_PROVEN, receipt, text.replace('owner = "acme"', ""), trusted)
+    judge("unknown owner", UNUSABLE, receipt, text.replace('owner = "acme"', 'owner = "echo"'), trusted)
+
+
 def check_live_cluster(resources):
+    check_further_clients(resources)
     cluster = Cluster(resources)
     genuine = cluster.receipt("put debt 1000")
     assert encode_file(decode(genuine)) == genuine

@@ -7,7 +7,7 @@ use quorate_client::internal::ClientConfig;
 use quorate_config::parse::ConfigKind;
 use quorate_config::{ClusterFile, ConfigError, ConfigWarning};
 use quorate_core::crypto::ClusterId;
-use quorate_core::types::Committee;
+use quorate_core::types::{ClientId, Committee};
 use quorate_node::internal::ReplicaConfig;
 use serde::Serialize;
 use std::fmt;
@@ -92,7 +92,11 @@ impl CheckedFile {
                 self.warnings = config.cluster.warnings();
                 config.keys()?;
                 let id = config.cluster.id();
-                Ok((id, format!("client {} of cluster {}", config.id, id.0.short())))
+                let client = match config.id {
+                    ClientId::NONE => "a client".to_owned(),
+                    known => format!("client {known}"),
+                };
+                Ok((id, format!("{client} of cluster {}", id.0.short())))
             }
         }
     }

@@ -65,7 +65,11 @@ impl From<FoundingError> for Failure {
     fn from(error: FoundingError) -> Failure {
         use FoundingError as E;
         match error {
-            E::Option(_) | E::ClusterName(_) | E::Count(_) => Failure::usage(error),
+            E::Option(_)
+            | E::ClusterName(_)
+            | E::Count(_)
+            | E::LongName(_)
+            | E::FurtherClients(_) => Failure::usage(error),
             E::SameName(_)
             | E::SameAddress(..)
             | E::SameKey(..)

@@ -6,6 +6,7 @@ pub mod config_check;
 mod errors;
 pub mod init;
 pub mod member;
+pub mod monitoring;
 pub mod parameters;
 pub mod party;
 pub mod policy;

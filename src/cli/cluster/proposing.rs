@@ -17,7 +17,7 @@ use std::path::PathBuf;
 /// Boxed, so that the steps of proposing are compiled once and not for each command.
 type Plan<'a> = Box<dyn FnOnce(Planner<'_>) -> Result<Vec<Change>, GovernanceError> + 'a>;
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct Proposing {
     /// Admin key with which to sign the proposal: a private key file, or the .pub file of a key in
     /// ssh-agent. Repeat the option to add the approvals of other administrators

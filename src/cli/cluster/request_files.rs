@@ -40,7 +40,7 @@ impl fmt::Display for NewRequest {
         writeln!(out, "Fingerprint: {}", self.fingerprint)?;
         match &self.key_directory {
             Some(directory) => {
-                writeln!(out, "The private keys are in {directory}, and must stay on this host.")
+                writeln!(out, "The private keys are in {directory}. Keep them secret.")
             }
             None => writeln!(
                 out,
@@ -56,7 +56,7 @@ pub fn require_writable(file: &str) -> Result<(), Failure> {
     if Path::new(file).exists() { Ok(()) } else { files::require_new(file.as_ref()) }
 }
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct Fingerprint {
     /// The file's fingerprint, which you should get from its author over a channel that you trust;
     /// if omitted, the command asks you to confirm the fingerprint

@@ -175,8 +175,8 @@ async fn connect(
     let wrong_answers = WrongAnswerCounts::default();
     wrong_answers.add_client(client.clone());
     Ok(Context {
+        client_id: client.id(),
         store: KeyValueClient::new(client),
-        client_id: config.id,
         cluster_name: config.cluster.name,
         is_demo: options.is_demo,
         observer,

@@ -3,11 +3,12 @@
 use super::client::Client;
 use super::config::ClientConfig;
 use super::error::ConnectError;
+use super::own_id;
 use super::task::{Channels, ClientTask, Connections};
 use quorate_config::keys::Keys;
 use quorate_config::{ConfigError, FileFollower};
 use quorate_core::crypto::Ed25519;
-use quorate_core::types::{ClientId, ReplicaId, Span};
+use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
 use quorate_message::ToClient;
 use quorate_net::{ConnectionLimits, Directory, Endpoint, FrameSink};
 use quorate_session::{ClientSettings, Session, Setup};
@@ -114,8 +115,17 @@ impl ClientBuilder {
     /// This method returns without waiting for the connections to open. Instead, each request waits
     /// for the connections until its timeout. The method fails if the TLS key is invalid.
     ///
+    /// The exception is a client whose configuration has no `id`. It first asks the replicas for
+    /// its ID, and fails unless enough of them have answered within its timeout.
+    ///
     /// Any number of clients can use the same keys, each with its own session.
-    pub async fn connect(self) -> Result<Client, ConnectError> {
+    pub async fn connect(mut self) -> Result<Client, ConnectError> {
+        if self.client == ClientId::NONE {
+            let limits = ConnectionLimits::default();
+            let endpoint = Endpoint::new(Arc::clone(&self.directory), &self.keys.identity, limits)?;
+            self.client = own_id::find(&endpoint, self.settings.timeout.into()).await?;
+            self.keys.identity.principal = Principal::Client(self.client);
+        }
         let genesis = Arc::clone(self.directory.genesis());
         let endpoint = Endpoint::new(
             Arc::clone(&self.directory),

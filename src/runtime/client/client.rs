@@ -134,6 +134,11 @@ impl Client {
 /// Operations and results as bytes in the service's encoding, and admin commands.
 #[doc(hidden)]
 impl Client {
+    /// The ID that the configuration names, or that the replicas have told this client.
+    pub fn id(&self) -> ClientId {
+        self.id
+    }
+
     /// Executes operations in order, with no operation of another request between them. Returns the
     /// result of each.
     ///

@@ -27,7 +27,7 @@ pub struct ClientConfig {
     pub followed_path: PathBuf,
     /// Addresses and keys of the replicas and clients.
     pub directory: Arc<Directory>,
-    /// Number of the client.
+    /// Number of the client, or [`ClientId::NONE`] if it has to ask the replicas for it.
     pub id: ClientId,
     /// Paths of its private keys.
     pub key_files: KeyFiles,
@@ -40,7 +40,7 @@ pub struct ClientConfig {
 struct RawClient {
     cluster: PathBuf,
     cluster_id: String,
-    id: u32,
+    id: Option<u32>,
     key: PathBuf,
     tls_key: PathBuf,
     #[serde(default)]
@@ -99,7 +99,7 @@ impl ClientConfig {
             cluster_path,
             followed_path,
             directory,
-            id: ClientId(raw.id),
+            id: raw.id.map_or(ClientId::NONE, ClientId),
             key_files: own.client_keys(raw.key_files(path)),
             settings: raw.into_settings(path)?,
         })
@@ -116,7 +116,7 @@ impl ClientConfig {
         }
         Ok(ClientConfig {
             path: path.to_path_buf(),
-            id: ClientId(raw.id),
+            id: raw.id.map_or(ClientId::NONE, ClientId),
             key_files: raw.key_files(path),
             settings: raw.into_settings(path)?,
             ..self.clone()

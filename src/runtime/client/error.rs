@@ -242,6 +242,15 @@ pub enum ConnectError {
         #[from]
         BadEndpoint,
     ),
+    /// The configuration names no ID, and the replicas do not know the client's keys.
+    #[error(
+        "the replicas refuse this client's keys: the proposal that adds them still lacks approvals, \
+         or they have been revoked or replaced; see 'quorate client list'"
+    )]
+    NotListed,
+    /// The configuration names no ID, and too few replicas have told the client. Has their reasons.
+    #[error("too few replicas have told this client its ID; check that the cluster runs:{0}")]
+    UnknownId(String),
 }
 
 quorate_core::debug_as_display!(ConnectError);

@@ -92,6 +92,7 @@ mod lease;
 mod ledger;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod own_id;
 mod raw;
 mod request_watch;
 mod results;

@@ -14,7 +14,7 @@ use quorate_message::genesis::{ClientProfile, Genesis};
 use quorate_message::{Admins, EpochProof, Origin, Parameters, VerifiedGenesis, version};
 use quorate_net::Directory;
 use quorate_net::directory::BadDirectory;
-use quorate_state::Rights;
+use quorate_state::{Owner, Rights};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -53,6 +53,8 @@ pub struct ReplicaEntry {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientEntry {
     pub name: Name,
+    /// The party that owns it, unless that follows from its name (CM-6).
+    pub owner: Option<Name>,
     /// The keys that it may read and write.
     pub allow: Vec<AccessGrant>,
     /// Its rate limit, in writes per second.
@@ -137,6 +139,7 @@ struct RawReplica {
 struct RawClient {
     id: u32,
     name: String,
+    owner: Option<String>,
     allow: Vec<String>,
     max_rate: Option<u32>,
     max_bytes: Option<u64>,
@@ -192,7 +195,7 @@ impl ClusterFile {
     pub fn genesis(&self) -> Genesis {
         let profile = |client: &ClientEntry| ClientProfile {
             name: client.name.clone(),
-            owner: self.admins.owner_of(&client.name).party().cloned(),
+            owner: self.owner_of(client).party().cloned(),
             rights: client.rights(),
         };
         Genesis {
@@ -207,6 +210,11 @@ impl ClusterFile {
             parameters: self.parameters,
             origin: self.origin.clone(),
         }
+    }
+
+    /// The owner of one of this file's clients.
+    pub fn owner_of(&self, client: &ClientEntry) -> Owner {
+        client.owner.clone().map_or_else(|| self.admins.owner_of(&client.name), Owner::Party)
     }
 
     /// The text of this file.
@@ -299,7 +307,7 @@ impl RawCluster {
             require_distinct_addresses(&self.replica)?;
         }
         let replicas = self.replica.into_iter().map(RawReplica::checked);
-        let clients = self.client.into_iter().map(RawClient::checked);
+        let clients = self.client.into_iter().map(|client| client.checked(&self.admins));
         let admins = self.admins.iter().map(|admin| key("admins", "key", &admin.key));
         let admin_names = self.admins.iter().map(|admin| name("admins", &admin.name));
         Ok(ClusterFile {
@@ -381,14 +389,21 @@ impl RawEpoch {
 }
 
 impl RawClient {
-    fn checked(self) -> Result<ClientEntry, String> {
-        let owner = format!("client {}", self.id);
-        let signing_key = key(&owner, "key", &self.key)?;
-        let tls_key = key(&owner, "tls_key", &self.tls_key)?;
-        let name = name(&owner, &self.name)?;
-        let allow = grants(&owner, &self.allow)?;
-        let RawClient { max_rate, max_bytes, .. } = self;
-        Ok(ClientEntry { name, allow, max_rate, max_bytes, key: signing_key, tls_key })
+    fn checked(self, admins: &[RawAdmin]) -> Result<ClientEntry, String> {
+        let entry = format!("client {}", self.id);
+        let is_listed = |owner: &String| admins.iter().any(|admin| admin.name == *owner);
+        if !self.owner.as_ref().is_none_or(is_listed) {
+            return Err(format!("{entry}: its owner must be one of the admins"));
+        }
+        Ok(ClientEntry {
+            key: key(&entry, "key", &self.key)?,
+            tls_key: key(&entry, "tls_key", &self.tls_key)?,
+            name: name(&entry, &self.name)?,
+            owner: self.owner.map(|owner| name(&entry, &owner)).transpose()?,
+            allow: grants(&entry, &self.allow)?,
+            max_rate: self.max_rate,
+            max_bytes: self.max_bytes,
+        })
     }
 }
 

@@ -9,10 +9,11 @@ use super::cluster::{ClientEntry, ReplicaEntry, canonical_address, require_addre
 use super::init::{create_key_directory, require_free_number, write_new};
 use super::party::{Founder, PartyFile};
 use super::paths::{CONFIG, paths};
+use super::roles::{Role, stem};
 use super::{AccessGrant, ClusterFile, ConfigError, InitError, KeyError, keys, template};
 use quorate_core::crypto::{PublicKey, SecretKey};
 use quorate_core::name::{Name, NameError};
-use quorate_core::types::{Committee, MIN_REPLICAS};
+use quorate_core::types::{ClientId, Committee, MIN_REPLICAS};
 use quorate_message::command::MAX_ADMINS;
 use quorate_message::{Admins, Parameters};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +53,17 @@ pub enum FoundingError {
          machine with that key"
     )]
     Unsigned(Name),
+    /// The names of the further clients would be too long.
+    #[error(
+        "the name {0} leaves no room for that of the client {0}-monitor: use at most 24 characters"
+    )]
+    LongName(Name),
+    /// A party that joins a running cluster has further clients in its file.
+    #[error(
+        "the party file of {0} is for founding a cluster: {0} must delete that file and config/own.party, \
+         and repeat 'quorate party new' with --first-client-only"
+    )]
+    FurtherClients(Name),
     /// The directory belongs to a party with other options.
     #[error(
         "{path} describes a party with another `{field}`: repeat the same options, or choose another \
@@ -63,8 +75,8 @@ pub enum FoundingError {
     NoParty(PathBuf),
     /// The cluster file has entries that belong to no party.
     #[error(
-        "the cluster file does not list exactly one replica, administrator and client for each party, \
-         or lists later members: do not use it; build it yourself with 'quorate party assemble'"
+        "the cluster file does not list exactly one replica, one administrator and the usual clients for \
+         each party, or lists later members: do not use it; build it yourself with 'quorate party assemble'"
     )]
     NotFounding,
     /// The cluster file does not list this party.
@@ -82,7 +94,7 @@ pub enum FoundingError {
     /// The party has joined another cluster.
     #[error(
         "this party has already joined another cluster, in {0}. If its replica has never run, delete \
-         cluster.toml, replica.toml and client.toml there; otherwise create a new party in another --dir"
+         the .toml files there; otherwise create a new party in another --dir"
     )]
     OtherCluster(PathBuf),
     /// An output file exists with other content.
@@ -112,6 +124,8 @@ pub struct PartyOptions {
     pub max_bytes: Option<u64>,
     /// The public admin key, if the private one is on another machine.
     pub admin_key: Option<PublicKey>,
+    /// Whether it gets a client for each [`Role`], too.
+    pub has_further_clients: bool,
 }
 
 /// Creates the keys of a party, and writes its party file to `output`.
@@ -126,6 +140,9 @@ pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, Fou
     if let Some(Err(reason)) = options.admin_key.map(PublicKey::listed) {
         return Err(FoundingError::Option(format!("invalid admin key: {reason}")));
     }
+    if options.has_further_clients {
+        Role::Monitor.name(&options.name)?;
+    }
     let own = options.directory.join(CONFIG).join(OWN_FILE);
     // The first start deletes the voting key, and it must not be created again (EP-2).
     if !own.exists() {
@@ -139,6 +156,7 @@ pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, Fou
         ("allow", founder.client.allow != options.allow),
         ("max_rate", founder.client.max_rate != options.max_rate),
         ("max_bytes", founder.client.max_bytes != options.max_bytes),
+        ("backup_key", founder.further_keys.is_some() != options.has_further_clients),
         ("admin_key", options.admin_key != (!file.is_complete()).then_some(founder.admin_key)),
     ];
     if let Some((field, _)) = differences.into_iter().find(|(_, differs)| *differs) {
@@ -153,7 +171,7 @@ pub fn new_party(options: &PartyOptions, output: &Path) -> Result<PartyFile, Fou
 
 /// Creates the keys that an interrupted attempt has not created yet, and signs with all of them.
 fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
-    let PartyOptions { directory, name, address, allow, max_rate, max_bytes, admin_key } =
+    let PartyOptions { directory, name, address, allow, max_rate, max_bytes, admin_key, .. } =
         options.clone();
     let key_directory = create_key_directory(&directory)?;
     let mut secrets = Vec::new();
@@ -166,21 +184,23 @@ fn create_keys(options: &PartyOptions) -> Result<PartyFile, FoundingError> {
         secrets.push(secret);
         Ok(public)
     };
-    let [_, key, tls_key] = paths(&directory, "replica");
-    let key = create(key)?;
-    let tls_key = create(tls_key)?;
-    let replica = ReplicaEntry { name: name.clone(), address, key, tls_key };
-    let [_, key, tls_key] = paths(&directory, "client");
-    let client = ClientEntry {
-        name,
-        allow,
-        max_rate,
-        max_bytes,
-        key: create(key)?,
-        tls_key: create(tls_key)?,
-    };
     let admin_key = admin_key.map_or_else(|| create(key_directory.join("admin.key")), Ok)?;
-    Ok(PartyFile::new(Founder { replica, admin_key, client }, &secrets))
+    let mut create_pair = |stem: &str| -> Result<[PublicKey; 2], FoundingError> {
+        let [_, key, tls_key] = paths(&directory, stem);
+        Ok([create(key)?, create(tls_key)?])
+    };
+    let [key, tls_key] = create_pair("replica")?;
+    let replica = ReplicaEntry { name: name.clone(), address, key, tls_key };
+    let [key, tls_key] = create_pair("client")?;
+    let client =
+        ClientEntry { name: name.clone(), owner: None, allow, max_rate, max_bytes, key, tls_key };
+    let mut further_keys = None;
+    if options.has_further_clients {
+        let [backup, monitor, app] =
+            Role::ALL.map(|role| create_pair(stem(&role.name(&name)?, &name)));
+        further_keys = Some([backup?, monitor?, app?]);
+    }
+    Ok(PartyFile::new(Founder { replica, admin_key, client, further_keys }, &secrets))
 }
 
 /// Builds the cluster file. Its bytes do not depend on the order of the parties.
@@ -207,12 +227,22 @@ pub fn assemble(
             needed: approvals.unwrap_or(quorum.expect("there are at most 16 parties")),
         },
         replicas: founders.iter().map(|founder| founder.replica.clone()).collect(),
-        clients: founders.iter().map(|founder| founder.client.clone()).collect(),
+        clients: clients_of(&founders)?,
         epoch_proofs: Vec::new(),
         origin: None,
     };
     file.directory().map_err(|error| FoundingError::Option(error.to_string()))?;
     Ok(file)
+}
+
+/// The clients of a new cluster. The first clients come first, so that each has the number of its
+/// party's replica.
+fn clients_of(founders: &[Founder]) -> Result<Vec<ClientEntry>, FoundingError> {
+    let mut clients = Vec::from_iter(founders.iter().map(|founder| founder.client.clone()));
+    for founder in founders {
+        clients.extend(founder.further_clients()?);
+    }
+    Ok(clients)
 }
 
 /// Writes `cluster.toml` to a directory, and returns its path.
@@ -298,15 +328,29 @@ pub(super) fn check_names(names: &[Name]) -> Result<Committee, FoundingError> {
     count.and_then(Committee::new).ok_or(FoundingError::Count(names.len()))
 }
 
-/// The parties of a cluster file. None if it has an entry that belongs to no party.
+/// The parties of a cluster file. None unless [`assemble`] would list exactly these entries for
+/// them, so that no client, owner or right can hide among those of the parties.
 fn founders_of(file: &ClusterFile) -> Option<Vec<Founder>> {
-    let names = || file.replicas.iter().map(|replica| &replica.name);
-    let is_founding = names().eq(&file.admins.names)
-        && names().eq(file.clients.iter().map(|client| &client.name));
-    let entries = file.replicas.iter().cloned().zip(&file.admins.keys).zip(file.clients.clone());
-    let founders =
-        entries.map(|((replica, key), client)| Founder { replica, admin_key: *key, client });
-    is_founding.then(|| founders.collect())
+    let mut founders = Vec::new();
+    for (place, replica) in file.replicas.iter().enumerate() {
+        let name = &replica.name;
+        let keys_of = |role: Role| {
+            let name = role.name(name).ok()?;
+            let mut further = file.clients.iter().skip(file.replicas.len());
+            further.find(|client| client.name == name).map(|client| [client.key, client.tls_key])
+        };
+        let further_keys = match Role::ALL.map(keys_of) {
+            [Some(backup), Some(monitor), Some(app)] => Some([backup, monitor, app]),
+            _ => None,
+        };
+        let client =
+            ClientEntry { name: name.clone(), owner: None, ..file.clients.get(place)?.clone() };
+        let admin_key = *file.admins.keys.get(place)?;
+        founders.push(Founder { replica: replica.clone(), admin_key, client, further_keys });
+    }
+    let is_founding = founders.iter().map(Founder::name).eq(&file.admins.names)
+        && clients_of(&founders).ok()? == file.clients;
+    is_founding.then_some(founders)
 }
 
 /// A party that has joined a cluster.
@@ -322,17 +366,17 @@ pub struct Joined {
 }
 
 /// Checks that a cluster file lists the party of a directory exactly as it wrote, and writes the
-/// configuration of its replica and client. `data` is the replica's data directory, as an absolute
+/// configuration of its replica and clients. `data` is the replica's data directory, as an absolute
 /// path.
 ///
-/// A party that a proposal added to a running cluster is not listed. It passes the numbers of its
-/// replica and its client as `admitted`.
+/// A party that a proposal added to a running cluster is not listed. It passes the number of its
+/// replica as `admitted`.
 pub fn join(
     directory: &Path,
     file: &ClusterFile,
     admin_port: u16,
     data: Option<&str>,
-    admitted: Option<(u16, u32)>,
+    admitted: Option<u16>,
 ) -> Result<Joined, FoundingError> {
     let config = directory.join(CONFIG);
     if !config.join(OWN_FILE).exists() {
@@ -341,15 +385,16 @@ pub fn join(
     let own = PartyFile::load(&config.join(OWN_FILE))?;
     let own = own.founder();
     let name = own.name().clone();
-    let (id, client_id, address) = match admitted {
-        None => {
-            let id = require_listed(own, file)?;
-            (id, file.genesis().client_ids()[usize::from(id)].0, None)
-        }
-        Some((id, client)) => {
+    let (id, address) = match admitted {
+        None => (require_listed(own, file)?, None),
+        Some(id) => {
             require_free_number(file, id, own.replica.tls_key)?;
-            (id, client, Some(own.replica.address.as_str()))
+            (id, Some(own.replica.address.as_str()))
         }
+    };
+    let client_ids = file.genesis().client_ids();
+    let client_id = |client: &ClientEntry| -> Option<ClientId> {
+        Some(client_ids[file.clients.iter().position(|listed| listed == client)?])
     };
 
     let cluster = config.join("cluster.toml");
@@ -357,14 +402,19 @@ pub fn join(
     require_no_other_cluster(directory, file)?;
     let [replica, ..] = paths(directory, "replica");
     let [client, ..] = paths(directory, "client");
+    let mut files =
+        vec![(replica.clone(), template::party_replica(file.id(), id, admin_port, data, address))];
+    for entry in own.further_clients()?.iter().chain([&own.client]) {
+        let stem = stem(&entry.name, &name);
+        let [path, ..] = paths(directory, stem);
+        files.push((path, template::client(file.id(), client_id(entry), stem)));
+    }
+
     // The cluster file comes last, so its presence shows that the other files are for its cluster.
-    for (path, text) in [
-        (&replica, template::party_replica(file.id(), id, admin_port, data, address)),
-        (&client, template::client(file.id(), client_id, "client")),
-        (&cluster, file.to_text()),
-    ] {
+    files.push((cluster, file.to_text()));
+    for (path, text) in files {
         if !(is_repeated && path.exists()) {
-            write_once(path, &text)?;
+            write_once(&path, &text)?;
         }
     }
     Ok(Joined { name, replica, client, is_repeated })

@@ -117,18 +117,6 @@ pub enum InitError {
          is set by --base-port"
     )]
     Host(String),
-    /// The directory has no keys of a new client.
-    #[error(
-        "{0} has no keys for a client of this name: pass the same name and --dir that you gave to \
-         'quorate client new'"
-    )]
-    NoClient(PathBuf),
-    /// A client has joined with another number.
-    #[error(
-        "{0} already exists with a different client ID: look up the ID with 'quorate client list', \
-         and if the file has the wrong one, delete the file and repeat this command"
-    )]
-    OtherId(PathBuf),
     /// A new replica has the number of a first one.
     #[error(
         "the ID {0} was given to a founding replica, and cannot be used again, even to replace \
@@ -263,7 +251,7 @@ pub fn init(options: &InitOptions) -> Result<Layout, InitError> {
     for (id, party) in parsed.genesis().client_ids().iter().zip(&clients) {
         layout
             .clients
-            .push(party.store(directory, &template::client(layout.id, id.0, &party.stem))?);
+            .push(party.store(directory, &template::client(layout.id, Some(*id), &party.stem))?);
     }
     Ok(layout)
 }
@@ -399,7 +387,7 @@ impl InitOptions {
         let profiles = with_all_rights.chain(self.parties.iter().cloned());
         let client = |((name, allow), party): ((Name, Vec<AccessGrant>), &NewKeys)| {
             let (key, tls_key) = party.public();
-            ClientEntry { name, allow, max_rate: None, max_bytes: None, key, tls_key }
+            ClientEntry { name, owner: None, allow, max_rate: None, max_bytes: None, key, tls_key }
         };
         ClusterFile {
             name: self.name.clone(),

@@ -26,6 +26,7 @@ pub mod party;
 pub mod paths;
 pub mod ports;
 pub mod regular;
+pub mod roles;
 mod service;
 pub mod template;
 pub mod text;
@@ -35,6 +36,7 @@ mod warning;
 pub use addresses::AddressTable;
 pub use cluster::ClusterFile;
 pub use follower::{FileFollower, FollowError, InstallError, install_epochs};
+use founding::FoundingError;
 pub use grant::{AccessGrant, GrantError, unescape};
 pub use init::{
     InitError, InitOptions, Layout, Ports, TRIAL_PARTIES, init, init_admin, init_replica,
@@ -55,7 +57,7 @@ use std::path::{Path, PathBuf};
 pub enum ConfigError {
     /// The file cannot be read.
     #[error(
-        "cannot read {path} ({error}): correct the path. 'quorate party join', 'quorate client join' \
+        "cannot read {path} ({error}): correct the path. 'quorate party join', 'quorate client new' \
          and, for a trial, 'quorate init' write the configuration files"
     )]
     Read {

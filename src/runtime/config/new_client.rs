@@ -1,52 +1,111 @@
-//! The files of a client that joins a running cluster. They are created on the client's own host.
+//! The files of a client that gets its keys while the cluster runs.
+//!
+//! They go into a directory that may already have the files of the party's other clients. The
+//! configuration names no ID, so it can be written before the cluster has admitted the client.
 
-use super::init::write_new;
-use super::paths::{CONFIG, KEYS, paths};
+use super::init::{create_key_directory, write_new};
+use super::paths::{CONFIG, paths};
+use super::roles::{RESERVED_STEMS, stem};
 use super::{ClusterFile, InitError, keys, template};
 use quorate_core::name::Name;
-use quorate_core::types::ClientId;
 use quorate_message::ClientRequest;
-use quorate_os::durable::{self, Access};
+use quorate_os::durable;
 use quorate_state::Owner;
+use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Creates a directory with new keys and a copy of the cluster file. Returns the public request.
-pub fn create(
-    directory: &Path,
-    name: &Name,
-    owner: Owner,
-    cluster: &ClusterFile,
-) -> Result<ClientRequest, InitError> {
-    let key = keys::generate().map_err(InitError::Randomness)?;
-    let tls_key = keys::generate().map_err(InitError::Randomness)?;
-    let failed = |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => InitError::Exists(directory.to_path_buf()),
-        _ => InitError::Write { path: directory.to_path_buf(), error },
-    };
-    durable::create_dir(directory, Access::Public).map_err(failed)?;
-    keys::create_directory(&directory.join(KEYS)).map_err(failed)?;
-    let [_, key_path, tls_key_path] = paths(directory, &name.to_string());
-    keys::store(&key_path, &key)?;
-    keys::store(&tls_key_path, &tls_key)?;
-    write_new(&directory.join(CONFIG).join("cluster.toml"), &cluster.to_text())?;
-    Ok(ClientRequest::new(name.clone(), owner, &cluster.id(), [&key, &tls_key]))
+/// A client's new keys, which the cluster does not know yet.
+pub struct NewClient {
+    pub request: ClientRequest,
+    pub config: PathBuf,
+    /// The files that have been created for it.
+    created: Vec<PathBuf>,
+    /// Those of them that are to replace a key, each with the path of that key.
+    replacements: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Writes the configuration of the client in a directory, once the cluster has given it a number.
-/// Returns its path. An existing configuration with this number is kept.
-pub fn write_config(directory: &Path, name: &Name, id: ClientId) -> Result<PathBuf, InitError> {
-    let stem = name.to_string();
-    let [path, key, _] = paths(directory, &stem);
-    if !key.exists() {
-        return Err(InitError::NoClient(directory.to_path_buf()));
+impl NewClient {
+    /// Creates the keys, the configuration, and a copy of the cluster file if there is none.
+    ///
+    /// If the directory already has this client and `may_replace` is set, the new keys wait beside
+    /// the old ones until [`NewClient::install`] is called.
+    pub fn create(
+        directory: &Path,
+        name: &Name,
+        owner: &Name,
+        cluster: &ClusterFile,
+        may_replace: bool,
+    ) -> Result<NewClient, InitError> {
+        let stem = stem(name, owner);
+        let files = paths(directory, stem);
+        let [config, key_paths @ ..] = &files;
+
+        // An application that is called `backup` must not take the place of the client for backups.
+        let is_own = stem != name.as_str() || !RESERVED_STEMS.contains(&stem);
+        let replaces = may_replace && is_own && config.exists();
+        if let Some(existing) = files.iter().find(|path| !replaces && path.exists()) {
+            return Err(InitError::Exists(existing.clone()));
+        }
+        let copy = directory.join(CONFIG).join("cluster.toml");
+        if copy.exists() {
+            ClusterFile::load_expected(&copy, cluster.id())?;
+        }
+
+        let key = keys::generate().map_err(InitError::Randomness)?;
+        let tls_key = keys::generate().map_err(InitError::Randomness)?;
+        let owner = Owner::Party(owner.clone());
+        let request = ClientRequest::new(name.clone(), owner, &cluster.id(), [&key, &tls_key]);
+        let mut client = NewClient {
+            request,
+            config: config.clone(),
+            created: Vec::new(),
+            replacements: Vec::new(),
+        };
+        create_key_directory(directory)?;
+        for (path, secret) in key_paths.iter().zip([&key, &tls_key]) {
+            let new = if replaces { path.with_extension("next") } else { path.clone() };
+            if replaces {
+                // An earlier attempt may have left its keys.
+                drop(fs::remove_file(&new));
+                client.replacements.push((new.clone(), path.clone()));
+            }
+            keys::store(&new, secret)?;
+            client.created.push(new);
+        }
+        for (path, text) in
+            [(&copy, cluster.to_text()), (config, template::client(cluster.id(), None, stem))]
+        {
+            if !path.exists() {
+                write_new(path, &text)?;
+                client.created.push(path.clone());
+            }
+        }
+        Ok(client)
     }
-    let cluster = ClusterFile::load(&path.with_file_name("cluster.toml"))?.id();
-    let text = template::client(cluster, id.0, &stem);
-    let has_id = |text: String| text.lines().any(|line| line == format!("id = {id}"));
-    match super::read(&path).map(has_id) {
-        Ok(true) => {}
-        Ok(false) => return Err(InitError::OtherId(path)),
-        Err(_) => write_new(&path, &text)?,
+
+    /// Whether the new keys wait beside old ones, in files that end in `.next`.
+    pub fn is_waiting(&self) -> bool {
+        !self.replacements.is_empty()
     }
-    Ok(path)
+
+    /// Puts the new keys in the place of any old ones. Call this once the cluster has them.
+    pub fn install(&self) -> Result<(), InitError> {
+        for (new, old) in &self.replacements {
+            durable::rename(new, old)
+                .map_err(|error| InitError::Write { path: old.clone(), error })?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the new files, because the cluster will never have these keys.
+    pub fn discard(&self) {
+        for path in &self.created {
+            drop(fs::remove_file(path));
+
+            // Only empty directories can be deleted in this way.
+            for directory in path.ancestors().skip(1).take(2) {
+                drop(fs::remove_dir(directory));
+            }
+        }
+    }
 }

@@ -2,17 +2,33 @@
 
 use super::cluster::{ClientEntry, ReplicaEntry, grants, key, name, require_address};
 use super::parse::printable_message;
+use super::roles::Role;
 use super::template::{quoted, quoted_list};
-use super::{AccessGrant, ConfigError, read, wrong};
+use super::{AccessGrant, ConfigError, FoundingError, read, wrong};
 use quorate_core::crypto::{Check, Ed25519, PublicKey, Scheme, SecretKey, Signature, Signer};
 use quorate_core::format::{self, Format, VersionError};
 use quorate_core::hex::{hex, unhex};
 use quorate_core::name::Name;
+use quorate_core::types::Digest;
+use quorate_core::wire;
 use quorate_message::{PartyKeys, PartyRequest};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::path::Path;
+
+/// The fields with the keys of the further clients, in the order of [`Role::ALL`].
+const FURTHER_KEYS: [[&str; 2]; 3] = [
+    ["backup_key", "backup_tls_key"],
+    ["monitor_key", "monitor_tls_key"],
+    ["app_key", "app_tls_key"],
+];
+
+/// The field with the admin key's signature of the further clients.
+const FURTHER_ADMIN: &str = "admin_key_for_clients";
+
+/// Keeps the signatures of the further clients apart from all others (ID-2).
+const FURTHER_TAG: &[u8] = b"quorate1 clients";
 
 /// An organisation that founds a cluster. Its replica, administrator and first client have its
 /// name.
@@ -21,6 +37,8 @@ pub struct Founder {
     pub replica: ReplicaEntry,
     pub admin_key: PublicKey,
     pub client: ClientEntry,
+    /// The signing key and the TLS key of each further client, in the order of [`Role::ALL`].
+    pub further_keys: Option<[[PublicKey; 2]; 3]>,
 }
 
 impl Founder {
@@ -28,8 +46,18 @@ impl Founder {
         &self.replica.name
     }
 
+    /// The entries of the party's further clients in a cluster file.
+    pub fn further_clients(&self) -> Result<Vec<ClientEntry>, FoundingError> {
+        let roles = Role::ALL.into_iter().zip(self.further_keys.into_iter().flatten());
+        roles.map(|(role, keys)| role.entry(&self.client, keys)).collect()
+    }
+
     /// All public keys, with their field names in a party file.
-    pub fn keys(&self) -> [(&'static str, PublicKey); 5] {
+    pub fn keys(&self) -> impl Iterator<Item = (&'static str, PublicKey)> {
+        self.first_keys().into_iter().chain(self.keys_of_further_clients())
+    }
+
+    fn first_keys(&self) -> [(&'static str, PublicKey); 5] {
         [
             ("replica_key", self.replica.key),
             ("replica_tls_key", self.replica.tls_key),
@@ -37,6 +65,10 @@ impl Founder {
             ("client_key", self.client.key),
             ("client_tls_key", self.client.tls_key),
         ]
+    }
+
+    fn keys_of_further_clients(&self) -> impl Iterator<Item = (&'static str, PublicKey)> {
+        FURTHER_KEYS.into_iter().flatten().zip(self.further_keys.into_iter().flatten().flatten())
     }
 
     /// All fields of a party file but the signatures, with their values in TOML.
@@ -51,7 +83,7 @@ impl Founder {
         fields
     }
 
-    /// What each key signs.
+    /// The party without its further clients, as a proposal would contain it.
     fn unsigned(&self) -> PartyRequest {
         let address = self.replica.address.as_str().into();
         let keys = PartyKeys {
@@ -64,21 +96,35 @@ impl Founder {
         PartyRequest::unsigned(self.name().clone(), address, self.client.rights(), keys)
     }
 
-    fn statement(&self) -> Vec<u8> {
-        self.unsigned().statement()
+    /// The signatures of a complete party file: the field of each, its key, and what that signs.
+    ///
+    /// The first five keys sign what a proposal can carry, whose format is fixed. So the further
+    /// clients have a statement of their own, which covers all fields, and which the admin key signs
+    /// as well.
+    fn statements(&self) -> Vec<(&'static str, PublicKey, Vec<u8>)> {
+        let first = self.first_keys().map(|(field, key)| (field, key, self.unsigned().statement()));
+        let whole = [FURTHER_TAG, &self.fingerprint().0].concat();
+        let admin = self.further_keys.map(|_| (FURTHER_ADMIN, self.admin_key));
+        let further = self.keys_of_further_clients().chain(admin);
+        first.into_iter().chain(further.map(|(field, key)| (field, key, whole.clone()))).collect()
     }
 
     /// Identifies the content of the party file, for comparing it over another channel.
-    pub fn fingerprint(&self) -> String {
-        self.unsigned().fingerprint().to_string()
+    pub fn fingerprint(&self) -> Digest {
+        let first = self.unsigned().fingerprint();
+        match self.further_keys {
+            Some(keys) => Digest::of_parts(&[FURTHER_TAG, &first.0, &wire::encode(&keys)]),
+            None => first,
+        }
     }
 }
 
-/// A party file. Its signatures are valid, but that of the admin key may be missing.
+/// A party file. Its signatures are valid, but those of the admin key may be missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartyFile {
     founder: Founder,
-    signatures: BTreeMap<PublicKey, Signature>,
+    /// By their fields.
+    signatures: BTreeMap<&'static str, Signature>,
 }
 
 #[derive(Deserialize)]
@@ -97,6 +143,12 @@ struct RawParty {
     admin_key: String,
     client_key: String,
     client_tls_key: String,
+    backup_key: Option<String>,
+    backup_tls_key: Option<String>,
+    monitor_key: Option<String>,
+    monitor_tls_key: Option<String>,
+    app_key: Option<String>,
+    app_tls_key: Option<String>,
     signatures: BTreeMap<String, String>,
 }
 
@@ -106,9 +158,19 @@ impl PartyFile {
         founder: Founder,
         keys: impl IntoIterator<Item = &'a SecretKey>,
     ) -> PartyFile {
-        let statement = founder.statement();
-        let signatures = keys.into_iter().map(|key| (key.public(), key.sign(&statement))).collect();
-        PartyFile { founder, signatures }
+        let mut file = PartyFile { founder, signatures: BTreeMap::new() };
+        for key in keys {
+            file.sign(key);
+        }
+        file
+    }
+
+    fn sign(&mut self, signer: &dyn Signer) {
+        for (field, key, statement) in self.founder.statements() {
+            if key == signer.key() {
+                self.signatures.insert(field, signer.sign(&statement));
+            }
+        }
     }
 
     /// Loads a file, and verifies its signatures.
@@ -129,23 +191,27 @@ impl PartyFile {
 
     /// Whether the admin key has signed, too.
     pub fn is_complete(&self) -> bool {
-        self.signatures.contains_key(&self.founder.admin_key)
+        self.signatures.len() == self.founder.statements().len()
     }
 
-    /// The file as part of a proposal. None if the admin key has not signed it.
-    pub fn to_request(&self) -> Option<PartyRequest> {
-        let request = self.founder.unsigned();
-        let is_signed =
-            self.founder.keys().iter().all(|(_, key)| self.signatures.contains_key(key));
-        is_signed.then(|| PartyRequest {
-            proofs: request.keys.map(|key| self.signatures[&key]),
-            ..request
-        })
+    /// The file as part of a proposal, which has no room for further clients.
+    pub fn to_request(&self) -> Result<PartyRequest, FoundingError> {
+        let name = self.founder.name().clone();
+        if self.founder.further_keys.is_some() {
+            return Err(FoundingError::FurtherClients(name));
+        }
+        if !self.is_complete() {
+            return Err(FoundingError::Unsigned(name));
+        }
+        let [voting, replica_tls, admin, client_signing, client_tls] =
+            self.founder.first_keys().map(|(field, _)| self.signatures[field]);
+        let proofs = PartyKeys { voting, replica_tls, admin, client_signing, client_tls };
+        Ok(PartyRequest { proofs, ..self.founder.unsigned() })
     }
 
-    /// Adds the signature of the admin key. None if the file lists another admin key.
+    /// Adds the signatures of the admin key. None if the file lists another admin key.
     pub fn signed_by_admin(mut self, key: &dyn Signer) -> Option<PartyFile> {
-        self.signatures.insert(key.key(), key.sign(&self.founder.statement()));
+        self.sign(key);
         (key.key() == self.founder.admin_key).then_some(self)
     }
 
@@ -159,8 +225,8 @@ impl PartyFile {
             text += &format!("{field} = {value}\n");
         }
         text += "\n[signatures]\n";
-        for (field, key) in self.founder.keys() {
-            if let Some(signature) = self.signatures.get(&key) {
+        for (field, ..) in self.founder.statements() {
+            if let Some(signature) = self.signatures.get(field) {
                 text += &format!("{field} = \"{}\"\n", hex(&signature.0));
             }
         }
@@ -183,11 +249,30 @@ fn require_version(text: &str) -> Result<(), VersionError> {
 }
 
 impl RawParty {
+    fn further_keys(&self) -> Result<Option<[[PublicKey; 2]; 3]>, String> {
+        let texts = [
+            [&self.backup_key, &self.backup_tls_key],
+            [&self.monitor_key, &self.monitor_tls_key],
+            [&self.app_key, &self.app_tls_key],
+        ];
+        if texts.as_flattened().iter().all(|text| text.is_none()) {
+            return Ok(None);
+        }
+        let parse = |role: usize, kind: usize| {
+            let text = texts[role][kind].as_deref().unwrap_or_default();
+            key(&self.name, FURTHER_KEYS[role][kind], text)
+        };
+        let pair = |role| Ok::<_, String>([parse(role, 0)?, parse(role, 1)?]);
+        Ok(Some([pair(0)?, pair(1)?, pair(2)?]))
+    }
+
     fn verified(mut self) -> Result<PartyFile, String> {
         let name = name("party", &self.name)?;
         require_address(&self.address)?;
         let owner = name.as_str();
+        let further_keys = self.further_keys()?;
         let founder = Founder {
+            further_keys,
             replica: ReplicaEntry {
                 name: name.clone(),
                 address: self.address,
@@ -197,6 +282,7 @@ impl RawParty {
             admin_key: key(owner, "admin_key", &self.admin_key)?,
             client: ClientEntry {
                 name: name.clone(),
+                owner: None,
                 allow: grants(owner, &self.allow)?,
                 max_rate: self.max_rate,
                 max_bytes: self.max_bytes,
@@ -205,17 +291,15 @@ impl RawParty {
             },
         };
         let mut signatures = BTreeMap::new();
-        for (field, key) in founder.keys() {
+        for (field, key, statement) in founder.statements() {
             key.listed().map_err(|reason| format!("{field}: {reason}"))?;
             let text = self.signatures.remove(field);
-            if text.is_none() && field == "admin_key" {
+            if text.is_none() && ["admin_key", FURTHER_ADMIN].contains(&field) {
                 continue;
             }
             let signature = text.and_then(|text| unhex(&text)?.try_into().ok()).map(Signature);
             let is_valid = |signature: &Signature| {
-                let statement = founder.statement();
-                let signature = *signature;
-                Ed25519.verify(&Check { key, statement, signature })
+                Ed25519.verify(&Check { key, statement, signature: *signature })
             };
             let signature = signature.filter(is_valid).ok_or_else(|| {
                 format!(
@@ -223,7 +307,7 @@ impl RawParty {
                      it was signed: ask its owner for the original"
                 )
             })?;
-            signatures.insert(key, signature);
+            signatures.insert(field, signature);
         }
         match self.signatures.keys().next() {
             Some(field) => {

@@ -10,6 +10,7 @@ use super::parameter_table::ParameterTable;
 use super::{AccessGrant, ClusterFile};
 use quorate_core::crypto::ClusterId;
 use quorate_core::hex::hex;
+use quorate_core::types::ClientId;
 use quorate_core::wire;
 use quorate_message::{Admins, EpochProof, Member, Origin};
 
@@ -85,6 +86,7 @@ base = \"{base}\"
     text += "\n# The first clients, with their rights and public keys. The commands 'quorate client' change the\n# clients.\n";
     for (id, client) in file.genesis().client_ids().iter().zip(&file.clients) {
         text += &format!("\n[[client]]\nid = {id}\nname = \"{}\"\n", client.name);
+        text.extend(client.owner.as_ref().map(|owner| format!("owner = \"{owner}\"\n")));
         text += &format!("allow = {}\n", quoted_list(&client.allow));
         text.extend(client.limits().map(|(field, value)| format!("{field} = {value}\n")));
         text += &format!("key = \"{}\"\ntls_key = \"{}\"\n", client.key, client.tls_key);
@@ -147,11 +149,10 @@ pub(super) fn replica(cluster: ClusterId, id: u16, admin: u16) -> String {
         .replace("replica-0", &format!("replica-{id}"))
 }
 
-/// Writes `client-N.toml`.
-pub(super) fn client(cluster: ClusterId, id: u32, stem: &str) -> String {
+/// Writes `client-N.toml`. Without an ID, the client asks the replicas for it.
+pub(super) fn client(cluster: ClusterId, id: Option<ClientId>, stem: &str) -> String {
     pin(include_str!("templates/client-0.toml"), cluster)
-        .replace("id = 0", &format!("id = {id}"))
-        .replace("client 0", &format!("client {id}"))
+        .replace("id = 0\n", &id.map_or("# id = 0\n".into(), |id| format!("id = {id}\n")))
         .replace("client-0", stem)
 }
 

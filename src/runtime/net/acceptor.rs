@@ -13,7 +13,7 @@ use crate::refusal::ConnectionRefusal;
 use crate::strangers::{Stranger, Strangers, network_of};
 use crate::verifier::refusal_of;
 use bytes::Bytes;
-use quorate_core::types::{Principal, Span};
+use quorate_core::types::{ClientId, Principal, Span};
 use quorate_core::wire;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -295,7 +295,16 @@ async fn handshake(
                 }
                 Notification::None | Notification::Alert(_) => from.to_string(),
             };
-            shared.count(&refusal, &peer);
+            let asks_for_id = matches!(
+                refusal,
+                ConnectionRefusal::IdentityMismatch {
+                    claimed: Principal::Client(ClientId::NONE),
+                    ..
+                }
+            );
+            if !asks_for_id {
+                shared.count(&refusal, &peer);
+            }
             let sending = notification.send(&shared, &refusal);
             let deadline = shared.limits.handshake_timeout / LINGER_FRACTION;
             let _ = tokio::time::timeout(deadline, sending).await;

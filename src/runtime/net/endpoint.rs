@@ -18,6 +18,7 @@ use quorate_core::types::{ClientId, Principal, ProcessId, ReplicaId};
 use quorate_core::wire;
 use rustls::ServerConfig;
 use rustls::pki_types::ServerName;
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -117,9 +118,10 @@ impl Endpoint {
     /// Creates the endpoint of a member. Fails if the cluster lists another TLS key for it.
     pub fn new(
         directory: impl Into<Arc<Directory>>,
-        identity: Identity,
+        identity: impl Borrow<Identity>,
         limits: ConnectionLimits,
     ) -> Result<Endpoint, BadEndpoint> {
+        let identity = identity.borrow();
         let directory = directory.into();
         let local = identity.principal;
         // A replica that is about to join is not listed yet.
@@ -196,13 +198,32 @@ impl Endpoint {
 
     /// Connects to a replica and verifies its identity.
     pub async fn dial(&self, to: ReplicaId) -> Result<Connection, DialError> {
+        Ok(self.dial_and_identify(to).await?.0)
+    }
+
+    /// Like [`Endpoint::dial`], and returns as whom this replica knows us. That is news only to a
+    /// client whose ID is [`ClientId::NONE`], and a faulty replica can say anything.
+    pub async fn dial_and_identify(
+        &self,
+        to: ReplicaId,
+    ) -> Result<(Connection, Principal), DialError> {
         let address = self.shared.directory.address_of(to).ok_or(DialError::Unknown(to))?;
         if self.suspension_of(to).is_some() {
             return Err(refused(self.label(to), &address, ConnectionRefusal::Suspended));
         }
-        let dialed =
-            tokio::time::timeout(self.shared.limits.handshake_timeout, self.dial_at(to, &address));
-        let error = match dialed.await {
+        let dial = async {
+            let mut own = self.principal();
+            let mut dialed = self.dial_at(to, &address, own).await;
+            if own == Principal::Client(ClientId::NONE)
+                && let Err(DialError::Refused { refusal, .. }) = &dialed
+                && let Some(id) = refusal.revealed_id()
+            {
+                own = Principal::Client(id);
+                dialed = self.dial_at(to, &address, own).await;
+            }
+            Ok((dialed?, own))
+        };
+        let error = match tokio::time::timeout(self.shared.limits.handshake_timeout, dial).await {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => error,
             Err(_) => refused(self.label(to), &address, ConnectionRefusal::HandshakeTimeout),
@@ -222,13 +243,18 @@ impl Endpoint {
         self.shared.directory.label(Principal::Replica(replica))
     }
 
-    async fn dial_at(&self, to: ReplicaId, address: &str) -> Result<Connection, DialError> {
+    async fn dial_at(
+        &self,
+        to: ReplicaId,
+        address: &str,
+        own: Principal,
+    ) -> Result<Connection, DialError> {
         let stream = self.connect(address).await.map_err(|error| DialError::Unreachable {
             replica: self.label(to),
             address: address.to_string(),
             error,
         })?;
-        self.handshake(to, stream)
+        self.handshake(to, stream, own)
             .await
             .map_err(|refusal| refused(self.label(to), address, refusal))
     }
@@ -255,6 +281,7 @@ impl Endpoint {
         &self,
         to: ReplicaId,
         stream: TcpStream,
+        own: Principal,
     ) -> Result<Connection, ConnectionRefusal> {
         let failed = |error: io::Error| refusal_of(&error);
         let principal = Principal::Replica(to);
@@ -278,7 +305,8 @@ impl Endpoint {
         let (_, tls_key) = self.shared.principal_of(tls.peer_certificates())?;
         stream.charge_to(self.shared.floods.account(principal, tls_key));
         let (mut reader, mut writer) = self.shared.halves(stream);
-        let hello = Bytes::from(wire::encode(&self.shared.hello));
+        let hello = Hello { principal: own, ..self.shared.hello.clone() };
+        let hello = Bytes::from(wire::encode(&hello));
         // A peer that refuses our key sends the reason before it closes the connection.
         // Read it before reporting a failed write.
         let written = writer.write(&[hello]).await;

@@ -2,7 +2,7 @@
 
 use quorate_core::crypto::PublicKey;
 use quorate_core::sync::Mutex;
-use quorate_core::types::Principal;
+use quorate_core::types::{ClientId, Principal};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -97,7 +97,8 @@ pub enum ConnectionRefusal {
         /// The version of the cluster.
         version: u16,
     },
-    /// The peer's hello and its TLS key name different members.
+    /// The peer's hello and its TLS key name different members. This text must not change, because
+    /// [`ConnectionRefusal::revealed_id`] reads it.
     #[error("it claims to be {claimed}, but has the TLS key of {shown}: correct its configuration")]
     IdentityMismatch {
         /// The member in the hello.
@@ -124,6 +125,14 @@ pub enum ConnectionRefusal {
 }
 
 impl ConnectionRefusal {
+    /// The ID that a replica has revealed by refusing a client which has claimed none. The frozen
+    /// messages of the handshake have no field for it, but replicas of all releases name it here.
+    pub(crate) fn revealed_id(&self) -> Option<ClientId> {
+        let ConnectionRefusal::RefusedByPeer(text) = self else { return None };
+        let (_, rest) = text.split_once("but has the TLS key of client ")?;
+        Some(ClientId(rest.split_once(':')?.0.parse().ok()?))
+    }
+
     /// The label of this reason in metrics.
     pub fn cause(&self) -> &'static str {
         match self {

@@ -239,17 +239,16 @@ fn join_and_volume_install_later_epochs_but_no_fork() {
     let first = Chain::of(&cluster);
     let [real, fork] = forked_chains(&cluster);
     expect_exit(layout, 0, "party new hugo --address host:1 --dir hugo");
-    for (directory, command) in [
-        ("hugo", "party join --replica 9 --client-id 9"),
-        ("volume", "volume prepare --recover --cluster"),
-    ] {
+    for (directory, command) in
+        [("hugo", "party join --replica 9"), ("volume", "volume prepare --cluster")]
+    {
         let install = |chain: &Chain, code| {
             chain.clone().save(&cluster);
             expect_exit(layout, code, &format!("{command} config/cluster.toml --dir {directory}"))
         };
-        install(&first, 0);
         let directory = layout.directory.join(directory);
         fs::create_dir_all(directory.join("data/log")).expect("a writable disk");
+        install(&first, 0);
         for given in [&real, &first] {
             let shown = install(given, 0);
             let file =

@@ -517,12 +517,7 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
 
     // The replicas usually close the connections of the previous keys before they reply.
     let (code, message) = manage(&["rotate", "client-0", "--dir", &path("own"), "--overlap", "0s"]);
-    let join = "client join client-0 --id 0 --dir";
-    assert!(
-        code == Some(0) || (message.contains("now invalid") && message.contains(join)),
-        "{message}"
-    );
-    expect_exit(&cluster.layout, 0, &format!("{join} own"));
+    assert!(code == Some(0) || message.contains("now invalid"), "{message}");
     wait_for_status("own/config/client-0.toml", "this one is client-0");
 }
 
@@ -542,9 +537,7 @@ fn added_client_revokes_itself_and_no_other() {
     );
     let unconfirmed = processes.expect(2, "client add worker worker.request --allow rw:ops/*");
     assert!(unconfirmed.contains("'*' is no wildcard"), "{unconfirmed}");
-    let added = processes.expect(0, &format!("{add} --allow rw:ops/"));
-    assert!(added.contains("quorate client join worker --id 2 --dir"), "{added}");
-    expect_exit(&cluster.layout, 0, "client join worker --id 2 --dir worker");
+    processes.expect(0, &format!("{add} --allow rw:ops/"));
     let as_worker = "--config worker/config/worker.toml --timeout 300s";
     expect_exit(&cluster.layout, 2, &format!("client revoke client-0 {as_worker}"));
     expect_exit(&cluster.layout, 0, &format!("client revoke worker {as_worker}"));

@@ -298,7 +298,7 @@ fn commented_settings_are_valid_and_show_the_defaults() {
     assert_eq!(config.listen.as_deref(), Some("0.0.0.0:7100"));
     assert!(config.admin_allowed_hosts.is_empty());
     let text = fs::read_to_string(replica).expect("a file");
-    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 10 + 2 + 7 + 3 + 1);
+    assert_eq!(text.lines().filter(|line| is_entry(line)).count(), 10 + 2 + 6 + 3 + 1);
     let config = ClientConfig::load(client).expect("all entries are known");
     assert_eq!(config.settings, quorate_session::ClientSettings::default());
     let text = fs::read_to_string(client).expect("a file");

@@ -129,7 +129,10 @@ fn cluster_keeps_its_data_through_a_stop_and_outvotes_a_liar() {
     checkout.expect(0, "stop 1");
     fs::remove_dir_all(checkout.path("data/replica-1")).expect("a directory");
     let refusal = checkout.expect(1, "restart 1");
-    assert!(refusal.contains("replica 1 has exited") && refusal.contains("--recover"), "{refusal}");
+    assert!(
+        refusal.contains("replica 1 has exited") && refusal.contains("member recover"),
+        "{refusal}"
+    );
     checkout.expect(0, "restart 1 --recover");
 
     // The script must still find its processes in a checkout that was moved. A running replica

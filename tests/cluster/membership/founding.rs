@@ -2,6 +2,7 @@
 //! between them.
 
 use crate::support::{ReplicaProcesses, TEST_TIMEOUT, contents_of, quorate, run_in, until_found};
+use quorate_config::party::PartyFile;
 use quorate_config::{ClusterFile, Layout, keys, ports};
 use quorate_core::hex::hex;
 use quorate_testkit::internal::admin;
@@ -130,10 +131,7 @@ fn add_client(hosts: &Hosts) {
         &format!("proposal approve {file} --digest {digest} --admin-key keys/admin.key"),
     );
     let executed = hosts.client("dune", 0, "proposal submit ../mail/change");
-    let joined =
-        hosts.run("app", 0, &after(&executed, "client's host: quorate ").replace("DIR", "one"));
     assert!(executed.contains(after(&new, "Cluster id: ")), "{new}");
-    assert_eq!(after(&joined, "Cluster id: "), after(&new, "Cluster id: "));
     hosts.run("app", 0, "put acme/billing/7 paid --config one/config/billing.toml --timeout 300s");
 }
 
@@ -151,12 +149,7 @@ fn rotate_and_revoke_client(hosts: &Hosts) {
     let fingerprint = after(&hosts.run("app", 0, other), "Fingerprint: ").to_owned();
     let takeover = rotate.replace("billing.request", "acme.request");
     hosts.client("acme", 4, &format!("{takeover} --fingerprint {fingerprint}"));
-    let executed = hosts.client(
-        "acme",
-        0,
-        &format!("{rotate} --fingerprint {}", after(&new, "Fingerprint: ")),
-    );
-    hosts.run("app", 0, &after(&executed, "client's host: quorate ").replace("DIR", "two"));
+    hosts.client("acme", 0, &format!("{rotate} --fingerprint {}", after(&new, "Fingerprint: ")));
     let put = "put acme/billing/8 paid --config two/config/billing.toml";
     assert!(
         hosts.client("bolt", 0, &format!("client revoke billing {KEY}")).contains("bolt: 1 of 3")
@@ -181,7 +174,8 @@ fn request_replica(hosts: &Hosts, id: u16) -> String {
 /// The others put echo in the place of dune, and write its configuration.
 fn replace_party(hosts: &Hosts) {
     let (port, admin_port) = hosts.ports[4];
-    let new = hosts.run("echo", 0, &format!("party new echo --address 127.0.0.1:{port} --dir etc"));
+    let new = format!("party new echo --address 127.0.0.1:{port} --dir etc --first-client-only");
+    let new = hosts.run("echo", 0, &new);
     let request = request_replica(hosts, 4);
     let take_over = format!("member replace 3 {request} {KEY}");
     assert!(hosts.client("cora", 1, &take_over).contains("only dune can propose"));
@@ -202,7 +196,8 @@ fn replace_party(hosts: &Hosts) {
 /// A fifth party is added, and removed before its replica joins. To save time, cora reads the
 /// others' keys.
 fn add_and_remove_party(hosts: &Hosts) {
-    let new = hosts.run("fern", 0, "party new fern --address 127.0.0.1:1 --dir etc");
+    let new =
+        hosts.run("fern", 0, "party new fern --address 127.0.0.1:1 --dir etc --first-client-only");
     let keys = ["cora", "acme", "bolt", "echo"]
         .map(|name| format!("--admin-key ../{name}/etc/keys/admin.key"));
     let keys = keys.join(" ");
@@ -260,7 +255,7 @@ fn private_keys(hosts: &Hosts) -> Vec<(PathBuf, [Vec<u8>; 3])> {
 fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() {
     let hosts = Hosts::with_parties();
     let mut secrets = private_keys(&hosts);
-    assert_eq!(secrets.len(), 4 * 5);
+    assert_eq!(secrets.len(), 4 * 11);
     let mut printed = hosts.run("mail", 0, &format!("{ASSEMBLE} --dir out"));
     let reversed = "party assemble --name trade dune.party cora.party bolt.party acme.party";
     hosts.run("mail", 0, &format!("{reversed} --dir other"));
@@ -306,6 +301,15 @@ fn four_parties_found_and_govern_a_cluster_and_no_private_key_leaves_its_host() 
     );
     let receipt = hosts.run("mail", 0, &verify);
     assert!(receipt.contains("client name: \"bolt\""), "{receipt}");
+
+    // Each further client has its own rights, and no others.
+    for (client, read, write) in [("backup", 0, 1), ("monitor", 1, 1), ("cora-app", 1, 0)] {
+        let options = format!("--config etc/config/{client}.toml --timeout 300s");
+        hosts.run("cora", read, &format!("get bolt/price {options}"));
+        hosts.run("cora", write, &format!("put cora/price 8 {options}"));
+    }
+    let clients = hosts.client("bolt", 0, "client list");
+    assert_eq!(after(&clients, "cora-app").split_whitespace().next(), Some("cora"), "{clients}");
 
     let status = until_found("an available cluster", || {
         let config = hosts.path("cora/etc/config/client.toml");
@@ -393,11 +397,23 @@ fn assemble_refuses_tampered_and_conflicting_party_files() {
     // Each field and each signature in turn is that of another party.
     let cora = hosts.read("mail/cora.party");
     let lines = acme.lines().zip(cora.lines()).filter(|(own, other)| own != other);
-    assert_eq!(lines.clone().count(), 8 + 5);
+    assert_eq!(lines.clone().count(), 8 + 6 + 5 + 7);
     for (own, other) in lines {
         with_acme(acme.replace(own, other), "missing or invalid");
     }
     with_acme(acme.replace("max_bytes = 100000\n", ""), "missing or invalid");
+
+    // Whoever removes the further clients can keep the other signatures, but not the fingerprint.
+    let is_further = |line: &&str| {
+        ["backup_", "monitor_", "app_", "admin_key_for"].iter().any(|start| line.starts_with(start))
+    };
+    let stripped = Vec::from_iter(acme.lines().filter(|line| !is_further(line))).join("\n");
+    fs::write(hosts.path("mail/changed.party"), stripped).expect("a writable disk");
+    let [whole, stripped] = ["acme", "changed"].map(|name| {
+        let file = PartyFile::load(&hosts.path(&format!("mail/{name}.party"))).expect(name);
+        file.founder().fingerprint()
+    });
+    assert_ne!(whole, stripped);
     with_acme(acme.replace("\"acme\"", "\"a\\u001b[2J\""), "is not a valid name");
     with_acme(format!("\"\\u001b[2J\" = 1\n{acme}"), "not a party file");
 
@@ -433,23 +449,55 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     }
     refused(text.replace(&replica.address, "evil.example:1"), "lists address = ");
     refused(text.replace("max_bytes = 100000\n", ""), "lists max_bytes = none");
-    refused(text.replace("rw:acme/", "r:acme/"), "lists allow = ");
-    refused(text.replace("\"acme\"", "\"acne\""), "does not list acme");
+    refused(text.replacen("rw:acme/", "r:acme/", 1), "lists allow = ");
+    refused(text.replace("acme", "acne"), "does not list acme");
     let key = other();
     let tls_key = other();
-    let extra =
-        format!("[[client]]\nid = 4\nname = 'x'\nallow = []\nkey = '{key}'\ntls_key = '{tls_key}'");
+    let extra = format!(
+        "[[client]]\nid = 16\nname = 'x'\nallow = []\nkey = '{key}'\ntls_key = '{tls_key}'"
+    );
     refused(format!("{text}\n{extra}"), "exactly one replica");
     let admins = format!("admins = [{{ name = 'x', key = '{key}' }},");
     refused(text.replace("admins = [", &admins), "exactly one replica");
 
-    let changed = text.replace("rw:dune/", "rw:").replace("approvals = 3", "approvals = 1");
+    // Nothing can hide among the further clients, neither among its own nor among another party's.
+    let entry_of = |name: &str| {
+        let mut entries = text.split("[[client]]").skip(1);
+        entries.find(|entry| entry.contains(&format!("name = \"{name}\""))).expect(name)
+    };
+    for party in ["acme", "bolt"] {
+        let owner = format!("owner = \"{party}\"\n");
+        for role in ["backup", "monitor", "app"] {
+            let entry = entry_of(&format!("{party}-{role}"));
+            let rights = format!("allow = {}\n", after(entry, "allow = "));
+            for (from, to) in [
+                (owner.as_str(), "owner = \"cora\"\n"),
+                (&owner, ""),
+                (&rights, "allow = [\"rw:\"]\n"),
+                ("max_bytes = 100000\n", ""),
+                (role, "spy"),
+            ] {
+                refused(text.replace(entry, &entry.replace(from, to)), "exactly one replica");
+            }
+        }
+        let first = entry_of(party);
+        let given_away = first.replace("allow = ", "owner = \"cora\"\nallow = ");
+        refused(text.replace(first, &given_away), "exactly one replica");
+    }
+    for client in &file.clients[4..7] {
+        for key in [client.key, client.tls_key] {
+            refused(text.replace(&key.to_string(), &other()), "but your party file has");
+        }
+    }
+
+    let changed = text.replacen("rw:dune/", "rw:", 1).replace("approvals = 3", "approvals = 1");
     let shown = join(0, changed.replace("\nwindow = 512", "\nwindow = 256"));
     for expected in [
         "dune   1         dune (no quota",
         "WARNING: dune gets all rights and no quota",
         "WARNING: any 1 of the parties can take over",
         "window = 256 (default: 512)",
+        "bolt-backup, which belongs to bolt, may read all keys",
     ] {
         assert!(shown.contains(expected), "{shown}");
     }
@@ -461,8 +509,8 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
 fn party_that_joins_later_sees_the_founders_and_their_rights() {
     let hosts = Hosts::with_parties();
     hosts.run("mail", 0, &format!("{ASSEMBLE} --dir out"));
-    hosts.run("echo", 0, "party new echo --address 127.0.0.1:1 --dir etc");
-    let join = "party join ../mail/out/cluster.toml --replica 4 --client-id 4 --dir etc";
+    hosts.run("echo", 0, "party new echo --address 127.0.0.1:1 --dir etc --first-client-only");
+    let join = "party join ../mail/out/cluster.toml --replica 4 --dir etc";
     let output = hosts.run("echo", 0, join);
     let (shown, _) = output.split_once("Wrote the configuration").expect("it has joined");
     assert!(shown.contains("dune: replica 3 at") && shown.contains("\"dune/\""), "{shown}");

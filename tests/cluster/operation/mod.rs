@@ -11,3 +11,5 @@ mod incidents;
 mod multi_core;
 mod packaging;
 pub mod system_services;
+#[cfg(feature = "gateway")]
+mod unattended;

@@ -7,7 +7,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 
 const ALERTS: &str = "config/prometheus/alerts.yml";
 
@@ -26,7 +26,7 @@ mod metrics {
     use std::net::SocketAddr;
 
     /// The metrics of other services than the replica begin with their names.
-    const SERVICES: [&str; 3] = ["gateway", "ledger", "snapshot"];
+    const SERVICES: [&str; 4] = ["cluster", "gateway", "ledger", "snapshot"];
 
     /// The gateway has these under etcd's names.
     const OF_GRPC: &str = "grpc_server_";
@@ -84,14 +84,17 @@ mod metrics {
     }
 
     #[test]
-    fn backups_export_what_the_alerts_name() {
+    fn backups_and_the_health_check_export_what_the_alerts_name() {
         let cluster = Cluster::create_files(Parameters::recommended());
-        for (command, address) in
-            ["ledger follow l", "snapshot schedule s"].into_iter().zip(free_addresses())
-        {
+        for (service, command) in [
+            ("ledger", "ledger follow l"),
+            ("snapshot", "snapshot schedule s"),
+            ("cluster", "status --watch"),
+        ] {
+            let [address, _] = free_addresses();
             let line = format!("{command} --metrics {address} --config config/client-0.toml");
             let _service = start_service(&cluster, &line);
-            let mut missing = named(command.split(' ').next());
+            let mut missing = named(Some(service));
             until_found("the service exports all metrics", || {
                 remove_exported(&mut missing, address);
                 missing.is_empty().then_some(())
@@ -122,14 +125,14 @@ mod metrics {
 #[test]
 fn each_alert_is_documented_and_links_to_a_runbook() {
     let alerts = read(ALERTS);
-    let listed = read("docs/guides/monitoring.md");
+    let listed = read("docs/reference/alerts.md");
     let rules: Vec<_> = alerts.split("- alert: ").skip(1).collect();
     assert!(!rules.is_empty());
     for rule in rules {
         // `cargo xtask links` checks the anchor.
         assert!(rule.contains("runbook_url: docs/guides/runbooks.md#"), "{rule}");
         let name = rule.lines().next().expect("a name");
-        assert!(listed.contains(&format!("`{name}`")), "docs/guides/monitoring.md lacks {name}");
+        assert!(listed.contains(&format!("`{name}`")), "docs/reference/alerts.md lacks {name}");
     }
 }
 
@@ -174,6 +177,16 @@ fn volume_receive(root: &Path, content: &str, file: &str) -> Option<i32> {
     command.stdin(input).output().expect("it starts").status.code()
 }
 
+/// Prepares an empty volume, and returns the process once it waits.
+fn wait_for_first_key(root: &Path, cluster: &str) -> Child {
+    let mut command = quorate();
+    command.current_dir(root).args(["volume", "prepare", "--dir", "volume", "--cluster", cluster]);
+    let mut waiting = command.stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut lines = BufReader::new(waiting.stdout.as_mut().expect("a pipe")).lines();
+    assert!(lines.nth(1).expect("a line").expect("text").contains("Waiting"));
+    waiting
+}
+
 #[test]
 fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
     let cluster = Cluster::create_files(Parameters::recommended());
@@ -181,11 +194,7 @@ fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
     let root = &cluster.layout.directory;
     let receive = |file: &str| volume_receive(root, "first-key", file);
     let prepare = "volume prepare --dir volume --cluster config/cluster.toml";
-    let mut waiting = quorate();
-    waiting.current_dir(root).args(prepare.split(' ')).stdout(Stdio::piped());
-    let mut waiting = waiting.spawn().expect("it starts");
-    let mut lines = BufReader::new(waiting.stdout.take().expect("a pipe")).lines();
-    assert!(lines.nth(1).expect("a line").expect("text").contains("Waiting"));
+    let mut waiting = wait_for_first_key(root, "config/cluster.toml");
     for wrong in ["config/cluster.toml", "keys/replica-1.key", "keys/admin-0.key"] {
         assert_eq!(receive(wrong), Some(2), "{wrong}");
     }
@@ -217,7 +226,13 @@ fn volume_takes_the_first_voting_key_only_while_it_has_no_data() {
     expect_exit(layout, 0, "init --dir other");
     let other = "volume prepare --dir volume --cluster other/config/cluster.toml";
     assert!(expect_exit(layout, 7, other).contains("belongs to cluster"));
-    expect_exit(layout, 0, "volume prepare --dir lost --cluster config/cluster.toml --recover");
+
+    // The volume is lost, and the operator permits a recovery.
+    fs::remove_dir_all(root.join("volume")).expect("a directory");
+    let mut waiting = wait_for_first_key(root, "config/cluster.toml");
+    replace_in_file(&layout.replicas[0], "../data/replica-0", "../volume/data");
+    expect_exit(layout, 0, "member recover --config config/replica-0.toml");
+    assert!(waiting.wait().expect("a child").success());
 }
 
 #[test]
@@ -227,11 +242,7 @@ fn volume_of_a_restored_cluster_takes_the_first_key_only_after_its_state() {
     let root = &cluster.layout.directory;
     start_processes(&cluster, &[0, 1, 2, 3]).expect(0, "snapshot save saved");
     expect_exit(layout, 0, "snapshot restore saved --dir new --cluster config/cluster.toml");
-    expect_exit(
-        layout,
-        0,
-        "volume prepare --dir volume --cluster new/config/cluster.toml --recover",
-    );
+    let mut waiting = wait_for_first_key(root, "new/config/cluster.toml");
     let receive = |content: &str, file: &str| volume_receive(root, content, &format!("new/{file}"));
     assert_eq!(receive("first-key", "keys/replica-0.key"), Some(1));
     for (state, code) in [("config/cluster.toml", 7), ("config/base.state", 0)] {
@@ -239,4 +250,5 @@ fn volume_of_a_restored_cluster_takes_the_first_key_only_after_its_state() {
         assert_eq!(receive("base-state", state), Some(0));
         assert_eq!(receive("first-key", "keys/replica-0.key"), Some(code));
     }
+    assert!(waiting.wait().expect("a child").success());
 }

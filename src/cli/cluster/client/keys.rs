@@ -3,16 +3,16 @@
 use crate::cluster::proposing::{Proposing, print_proposal};
 use crate::cluster::request_files::{Fingerprint, NewRequest, require_writable};
 use crate::globals::Globals;
-use crate::{Failure, binary_name, files};
+use crate::{Failure, files};
 use clap::Args;
 use quorate_admin::governance::clients::{self, LocalKeys};
-use quorate_admin::governance::{Planner, PublicFile};
-use quorate_config::{ClusterFile, new_client};
+use quorate_admin::governance::{GovernanceError, Planner, PublicFile};
+use quorate_config::ClusterFile;
+use quorate_config::new_client::NewClient;
+use quorate_config::paths::CONFIG;
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Digest};
-use quorate_message::{ClientChange, ClientRequest};
-use serde::Serialize;
-use std::path::PathBuf;
+use quorate_message::{Change, ClientChange, ClientRequest};
+use std::path::{Path, PathBuf};
 
 /// Anyone who carried the cluster file could have swapped it for that of another cluster.
 const COMPARE: &str = "Compare this id with the client's owner, over a channel that you trust.";
@@ -25,35 +25,37 @@ pub struct New {
     /// founded with only one]
     #[arg(long, value_name = "PARTY")]
     owner: Option<Name>,
-    /// The cluster file, cluster.toml
+    /// The cluster file [default: DIR/config/cluster.toml]
     #[arg(long, value_name = "FILE")]
-    cluster: PathBuf,
-    /// New directory for the client's keys and configuration
+    cluster: Option<PathBuf>,
+    /// Directory for the client's keys and configuration, which may have other clients, too
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 }
 
+/// Propose to add your party's clients for backups, monitoring and a first application
+///
+/// The founders of a cluster have these three clients from the start. A party that has joined
+/// later, or has founded its cluster with release 0.8, gets those that it lacks with this one
+/// proposal. Their keys and configurations are created in --dir.
 #[derive(Args)]
-pub struct Join {
-    /// Name of the client
-    name: Name,
-    /// ID of the client, as 'quorate client list' shows it
-    #[arg(long, value_name = "N")]
-    id: u32,
-    /// The directory that was given to 'quorate client new'
+#[command(after_help = "Examples:
+  quorate party add-clients --dir . --admin-key keys/admin.key")]
+pub struct AddFurther {
+    /// Directory for the clients' keys and configurations
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
+    #[command(flatten)]
+    proposing: Proposing,
 }
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct NewKeys {
-    /// Name of the client
-    name: Name,
     /// The client's request file, from 'quorate client new'
     #[arg(required_unless_present = "dir", conflicts_with = "dir")]
     file: Option<PathBuf>,
-    /// Instead of reading a request file, create the keys and configuration in this new directory,
-    /// for a client that will run on this host
+    /// Instead of reading a request file, create the keys and the configuration in this directory.
+    /// A rotation replaces the client's old keys there
     #[arg(long, value_name = "DIR", conflicts_with = "fingerprint")]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -62,26 +64,20 @@ pub struct NewKeys {
     proposing: Proposing,
 }
 
-#[derive(Serialize)]
-struct JoinedClient {
-    name: Name,
-    id: u32,
-    config: String,
-    cluster: Digest,
-}
-
 impl New {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         let New { name, owner, cluster, dir } = self;
+        let cluster = cluster.unwrap_or_else(|| dir.join(CONFIG).join("cluster.toml"));
         let cluster = ClusterFile::load(&cluster)?;
         let file = format!("{name}.request");
         require_writable(&file)?;
-        let request = clients::create(&dir, &name, owner.as_ref(), &cluster)?;
+        let owner = clients::owner_of_new(&name, owner.as_ref(), &cluster)?;
+        let NewClient { request, config, .. } =
+            NewClient::create(&dir, &name, owner, &cluster, false).map_err(Failure::local)?;
         files::replace(file.as_ref(), request.to_text().as_bytes())?;
         let mut written = NewRequest::new(&file, request.fingerprint(), &dir);
         let cluster = cluster.id().0;
-        let owner = request.owner;
-        let dir = dir.display();
+        let config = config.display();
         written.cluster = Some(cluster);
         let text = format!(
             "{written}
@@ -91,8 +87,7 @@ Cluster id: {cluster}
 Next steps:
   Send the file to {owner}, and tell them the fingerprint over another channel:
     quorate client add {name} {file} --allow rw:PREFIX --admin-key keys/admin.key
-  When that is executed:
-    quorate client join {name} --id N --dir {dir}
+  When that is executed, the client can connect with the configuration {config}.
 If {name} exists already, and these keys are to replace its old ones, run this instead:
     quorate client rotate {name} {file} --admin-key keys/admin.key
 "
@@ -101,18 +96,12 @@ If {name} exists already, and these keys are to replace its old ones, run this i
     }
 }
 
-impl Join {
+impl AddFurther {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
-        let Join { name, id, dir } = self;
-        let path = new_client::write_config(&dir, &name, ClientId(id)).map_err(Failure::local)?;
-        let cluster = ClusterFile::load(&path.with_file_name("cluster.toml"))?.id().0;
-        let binary = binary_name();
-        let config = path.display().to_string();
-        let text = format!(
-            "Wrote the configuration of {name}.\nCluster id: {cluster}\n{COMPARE}\n\
-             To test it:\n  {binary} status --config {config}\n"
-        );
-        globals.output().print(&text, &JoinedClient { name, id, config, cluster })
+        let existing = globals.with_client(async |client| Ok(client.clients().await?))?;
+        propose_local_keys(globals, self.proposing, &self.dir, |keys, planner| {
+            keys.add_further_clients(planner, &existing)
+        })
     }
 }
 
@@ -121,15 +110,15 @@ impl NewKeys {
     pub fn install(
         self,
         globals: &Globals,
+        name: &Name,
+        is_rotation: bool,
         change: impl FnOnce(Box<ClientRequest>) -> ClientChange,
     ) -> Result<(), Failure> {
-        let cluster = globals.config()?.cluster;
-        let name = self.name;
         let Some(dir) = self.dir else {
             let file = self.file.expect("required without --dir");
-            let request = ClientRequest::load(&file, &cluster.id())?;
+            let request = ClientRequest::load(&file, &globals.config()?.cluster.id())?;
             // The fingerprint proves who wrote the file, but its author may have claimed any name.
-            if request.name != name {
+            if request.name != *name {
                 return Err(Failure::not_verified(format!(
                     "nothing was signed: {} has keys for the client {}, not for {name}; ask its author why",
                     file.display(),
@@ -141,19 +130,34 @@ impl NewKeys {
             self.fingerprint.confirm(&change.to_string(), fingerprint)?;
             return self.proposing.run(globals, |planner| planner.change_client(change));
         };
-        let mut keys = LocalKeys::new(&dir);
-        let plan = |planner: Planner<'_>| {
-            planner.change_client(change(Box::new(keys.create(&name, &planner)?)))
-        };
-        let report = self
-            .proposing
-            .propose(globals, Box::new(plan))?
-            .inspect_err(|error| keys.clean_up_after(error))?;
-        if let Some(id) = report.applied().and_then(|applied| applied.clients.first()) {
-            return Join { name, id: id.0, dir }.run(globals);
-        }
-        print_proposal(globals, &report, &cluster)?;
-        note!("When it is executed: quorate client join {name} --id ID --dir {}", dir.display());
-        Ok(())
+        propose_local_keys(globals, self.proposing, &dir, |keys, planner| {
+            planner.change_client(change(keys.create(name, planner, is_rotation)?))
+        })
     }
+}
+
+/// Makes a proposal whose plan creates the keys of clients in this directory.
+fn propose_local_keys(
+    globals: &Globals,
+    proposing: Proposing,
+    directory: &Path,
+    plan: impl FnOnce(&mut LocalKeys<'_>, &Planner<'_>) -> Result<Vec<Change>, GovernanceError>,
+) -> Result<(), Failure> {
+    let cluster = globals.config()?.cluster;
+    let mut keys = LocalKeys::new(directory);
+    let report = proposing
+        .propose(globals, Box::new(|planner| plan(&mut keys, &planner)))?
+        .inspect_err(|error| keys.clean_up_after(error))?;
+    for client in &keys.created {
+        let name = &client.request.name;
+        if client.is_waiting() && report.applied().is_none() {
+            note!(
+                "Once this is executed, replace the keys of {name} with those that end in .next."
+            );
+        } else {
+            client.install().map_err(Failure::local)?;
+            note!("Wrote the keys of {name}, whose configuration is {}.", client.config.display());
+        }
+    }
+    print_proposal(globals, &report, &cluster)
 }

@@ -1,6 +1,6 @@
 //! `quorate client`: the clients of a running cluster.
 
-mod keys;
+pub mod keys;
 mod list;
 
 use super::proposing::{Proposing, with_submitter};
@@ -30,12 +30,14 @@ pub enum Command {
     #[command(after_help = "Examples:
   quorate client list")]
     List,
-    /// Create a client's private keys on its own host, and a request file for its owner
+    /// Create a client's private keys and configuration on its own host, and a request file for its
+    /// owner
     ///
     /// Writes NAME.request, which has the client's public keys, to the current directory. The party
-    /// that owns the client then passes this file to 'quorate client add'. To create new keys for
-    /// 'quorate client rotate', use the name of the existing client and a new --dir.
+    /// that owns the client then passes this file to 'quorate client add', or to 'quorate client
+    /// rotate' if the client exists. No key is ever overwritten.
     #[command(after_help = "Examples:
+  quorate client new billing --owner acme --dir /etc/quorate
   quorate client new billing --owner acme --cluster cluster.toml --dir billing")]
     New(keys::New),
     /// Propose to add a client; only the party that owns it can do this
@@ -44,22 +46,24 @@ pub enum Command {
       --admin-key keys/admin.key
   quorate client add trial --dir trial --allow rw: --admin-key=keys/admin-{acme,bolt,cora}.key")]
     Add {
+        /// Name of the client
+        name: Name,
         #[command(flatten)]
         rights: RightsArgs,
         #[command(flatten)]
         keys: keys::NewKeys,
     },
-    /// Write a client's configuration once its proposal is executed
-    #[command(after_help = "Examples:
-  quorate client join billing --id 4 --dir billing")]
-    Join(keys::Join),
     /// Replace a client's keys; needs only the approval of its owner
     ///
     /// Only the party that owns the client can replace its keys. Restart the client with its new
     /// files before the --overlap period ends, because the previous keys then stop working.
     #[command(after_help = "Examples:
-  quorate client rotate billing billing.request --admin-key keys/admin.key")]
+  quorate client rotate billing billing.request --admin-key keys/admin.key
+  quorate client rotate acme-backup,acme-monitor --dir . --admin-key keys/admin.key")]
     Rotate {
+        /// Name of the client; with --dir, you can list several
+        #[arg(value_name = "NAME,...", value_delimiter = ',', required = true, num_args = 1, action = clap::ArgAction::Set)]
+        names: Vec<Name>,
         /// How long the previous keys stay valid; use 0s if they were compromised
         #[arg(long, value_name = "DURATION", default_value = "1h")]
         overlap: Span,
@@ -132,13 +136,13 @@ impl Command {
         match self {
             Command::List => list::run(globals, encoding),
             Command::New(command) => command.run(globals),
-            Command::Add { keys, rights } => {
+            Command::Add { name, keys, rights } => {
                 let rights = rights.rights()?;
-                keys.install(globals, |request| ClientChange::Add { request, rights })
+                keys.install(globals, &name, false, |request| ClientChange::Add { request, rights })
             }
-            Command::Join(command) => command.run(globals),
-            Command::Rotate { keys, overlap } => {
-                keys.install(globals, |request| ClientChange::Rotate { request, overlap })
+            Command::Rotate { names, keys, overlap } => {
+                let rotate = |request| ClientChange::Rotate { request, overlap };
+                names.iter().try_for_each(|name| keys.clone().install(globals, name, true, rotate))
             }
             Command::Revoke { name, proposing } => revoke(globals, name, proposing),
             Command::Rights { name, rights, proposing } => {
@@ -166,7 +170,7 @@ fn find(globals: &Globals, name: &Name) -> Result<(ClientId, ClientRecord), Fail
 fn revoke(globals: &Globals, name: Name, proposing: Proposing) -> Result<(), Failure> {
     let (id, record) = find(globals, &name)?;
     let change = clients::revocation(&name, record)?;
-    if proposing.has_admin() || id != globals.config()?.id {
+    if proposing.has_admin() || id != globals.with_client(async |client| Ok(client.id()))? {
         return proposing.run(globals, |planner| planner.change_client(change));
     }
     with_submitter(globals, async |submitter| Ok(submitter.revoke_self(name.clone()).await?))?;

@@ -8,7 +8,6 @@ use crate::globals::Globals;
 use clap::{Args, Subcommand};
 use quorate_admin::founding::load_party;
 use quorate_admin::governance::{Arrival, Departure, PublicFile};
-use quorate_config::founding::FoundingError;
 use quorate_core::name::Name;
 use quorate_core::types::ReplicaId;
 use quorate_message::{AdminRequest, PartyRequest, describe};
@@ -18,8 +17,8 @@ use std::path::{Path, PathBuf};
 pub enum Command {
     /// Propose to add a party
     ///
-    /// If you pass a file from 'quorate party new', the party joins with a replica and a first
-    /// client. If you pass a file from 'quorate party new-key', the party has neither, and only
+    /// If you pass a file from 'quorate party new --first-client-only', the party joins with a
+    /// replica and a first client. If you pass a file from 'quorate party new-key', the party has neither, and only
     /// takes part in approving proposals.
     #[command(after_help = "Examples:
   quorate party add echo.party --admin-key keys/admin.key
@@ -146,7 +145,7 @@ impl Add {
 fn load_confirmed_party(path: &Path, given: Option<&str>) -> Result<PartyRequest, Failure> {
     let file = load_party(path)?;
     let name = file.founder().name();
-    let party = file.to_request().ok_or_else(|| FoundingError::Unsigned(name.clone()))?;
+    let party = file.to_request()?;
     let fingerprint = party.fingerprint();
     let rights = describe::rights(&party.rights);
     let address = party.address.escape_ascii();

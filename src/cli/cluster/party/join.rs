@@ -22,7 +22,7 @@ use std::path::PathBuf;
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate party join out/cluster.toml --dir /etc/quorate
-  quorate party join cluster.toml --replica 4 --client-id 5 --dir /etc/quorate")]
+  quorate party join cluster.toml --replica 4 --dir /etc/quorate")]
 pub struct Join {
     /// The cluster file that 'quorate party assemble' or 'quorate snapshot restore' wrote
     cluster: PathBuf,
@@ -37,11 +37,8 @@ pub struct Join {
     #[arg(long, value_name = "PORT", default_value_t = 7200)]
     admin_port: u16,
     /// To join a running cluster: the ID of this party's replica, as the executed proposal shows it
-    #[arg(long, value_name = "N", requires = "client", value_parser = clap::value_parser!(u16).range(0..128))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..128))]
     replica: Option<u16>,
-    /// To join a running cluster: the ID of this party's first client
-    #[arg(long = "client-id", value_name = "N", requires = "replica")]
-    client: Option<u32>,
     /// To join a restored cluster: use the base.state beside the cluster file, instead of one that
     /// you have restored yourself. Whoever made that file could have planted any value, consent or
     /// key in it
@@ -68,7 +65,7 @@ impl Join {
             directory: &self.dir,
             data: data.as_deref(),
             admin_port: self.admin_port,
-            admitted: self.replica.zip(self.client),
+            admitted: self.replica,
             trusts_copy: self.trust_copy,
         };
         let (joined, terms) = join(&options, service, show_progress)?;

@@ -19,7 +19,7 @@ use quorate_state::RawService;
 ///
 /// To found a cluster, each party runs 'new' and sends the resulting party file to the others.
 /// Anyone can then run 'assemble' to build cluster.toml from these files, and each party runs
-/// 'join' to check it. No private key ever leaves its host.
+/// 'join' to check it.
 #[derive(Subcommand)]
 pub enum Command {
     List(list::List),
@@ -31,6 +31,7 @@ pub enum Command {
     #[command(flatten)]
     Change(change::Command),
     Rotate(admin_key::Rotate),
+    AddClients(super::client::keys::AddFurther),
 }
 
 impl Command {
@@ -44,6 +45,7 @@ impl Command {
             Command::Join(command) => command.run(globals, service),
             Command::Change(command) => command.run(globals),
             Command::Rotate(command) => command.run(globals),
+            Command::AddClients(command) => command.run(globals),
         }
     }
 }

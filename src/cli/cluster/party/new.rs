@@ -20,8 +20,10 @@ use std::path::PathBuf;
 /// keys to send to the other parties, to the current directory. It never overwrites a key, and is
 /// safe to repeat.
 ///
-/// The command also creates the party's first client, to which --allow, --max-rate and --max-bytes
-/// apply. Without --allow, this client may write under NAME/ (rw:NAME/) and read all keys (r:).
+/// The command also creates four clients. With the first one, the party talks to the cluster, and
+/// unless you pass --allow, it may write under NAME/ (rw:NAME/) and read all keys (r:). The others
+/// are NAME-backup (r:), NAME-monitor (none) and NAME-app (rw:NAME/). --max-rate and --max-bytes
+/// apply to each of the four.
 #[derive(Args)]
 #[command(mut_arg("allow", |allow| allow.required(false)))]
 #[command(after_help = "Examples:
@@ -41,6 +43,10 @@ pub struct New {
     /// one; pass the fingerprint that 'quorate party new-key' printed
     #[arg(long, value_name = "KEY")]
     admin_public_key: Option<PublicKey>,
+    /// Create only the first client, as a party must that joins a running cluster; it gets the
+    /// others with 'quorate party add-clients' afterwards
+    #[arg(long)]
+    first_client_only: bool,
 }
 
 /// Sign a party file with an admin key that is kept on another machine
@@ -65,7 +71,7 @@ struct SignedParty {
 
 impl New {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
-        let New { name, address, dir, rights, admin_public_key } = self;
+        let New { name, address, dir, rights, admin_public_key, first_client_only } = self;
         let file = format!("{name}.party");
         let options = PartyOptions {
             directory: dir.clone(),
@@ -73,6 +79,7 @@ impl New {
             max_rate: rights.max_rate,
             max_bytes: rights.max_bytes.map(|size| size.0),
             admin_key: admin_public_key,
+            has_further_clients: !first_client_only,
             name,
             address,
         };
@@ -89,10 +96,12 @@ impl New {
             "  Send {file} to the other parties. With the files of all parties:
     {binary} party assemble *.party --name CLUSTER --dir out
     {binary} party join out/cluster.toml --dir {dir}
-  To join a running cluster instead, tell each party the fingerprint, and let one run:
-    quorate party add {file} --admin-key keys/admin.key
 "
         );
+        if first_client_only {
+            text += "  To join a running cluster instead, tell each party the fingerprint, and let one run:\n";
+            text += &format!("    quorate party add {file} --admin-key keys/admin.key\n");
+        }
         globals.output().print(&text, &written)
     }
 }
@@ -111,7 +120,7 @@ impl Sign {
         if key.public() != party.founder().admin_key {
             return Err(other_key());
         }
-        let fingerprint = party.founder().fingerprint();
+        let fingerprint = party.founder().fingerprint().to_string();
         let fields = party.founder().fields();
         let fields = fields.iter().map(|(name, value)| format!("  {name} = {value}\n"));
         let shown = format!("{file}:\n{}Fingerprint: {fingerprint}", String::from_iter(fields));

@@ -4,10 +4,15 @@ mod text;
 
 use crate::globals::{Globals, on_runtime};
 use crate::output::{Output, Reader, clear_screen};
+use crate::serve::directories::Directories;
+use crate::serve::metrics::MetricsAddress;
 use crate::{Exit, Failure};
 use clap::Args;
-use quorate_admin::health::{Checkup, HealthVerdict, Observer};
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use quorate_admin::health::{Checkup, Health, HealthVerdict, Observer};
 use quorate_admin::store_output::ListedRequest;
+use quorate_client::internal::ClientConfig;
 use quorate_client::{Client, KeyValueClient};
 use quorate_core::types::Span;
 use quorate_kv::{ChangeRequest, KvOperation, RequestStatus};
@@ -26,7 +31,11 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// seconds. Because a faulty replica can lie, the output separates what the command has verified
 /// from what the replicas merely report. It also lists the proposals and change requests that are
 /// waiting for approval.
+///
+/// With --watch and --metrics, the command publishes the health for Prometheus, and prints the
+/// status only when its first line changes.
 #[derive(Args)]
+#[command(mut_arg("metrics", |metrics| metrics.requires("watch")))]
 #[command(after_help = "Examples:
   quorate status
   quorate status --watch
@@ -41,6 +50,32 @@ pub struct ShowStatus {
     #[arg(long, value_name = "DURATION", default_value = "1s", requires = "watch",
           value_parser = parse_interval)]
     every: Duration,
+    #[command(flatten)]
+    metrics: MetricsAddress,
+    #[command(flatten)]
+    directories: Directories,
+}
+
+/// What the alerts know of the cluster's health.
+#[derive(Default)]
+struct Metrics {
+    is_healthy: Gauge,
+    failures_tolerated: Gauge,
+}
+
+impl Metrics {
+    fn record(&self, health: &Health) {
+        self.is_healthy.set((health.verdict == HealthVerdict::Healthy).into());
+        self.failures_tolerated.set(health.failures_tolerated().try_into().unwrap_or(i64::MAX));
+    }
+
+    fn registry(&self) -> Registry {
+        let mut registry = Registry::with_prefix("quorate_cluster");
+        let tolerated = self.failures_tolerated.clone();
+        registry.register("is_healthy", "1 if the status says healthy", self.is_healthy.clone());
+        registry.register("failures_tolerated", "Further replicas that may fail", tolerated);
+        registry
+    }
 }
 
 #[derive(Serialize)]
@@ -66,20 +101,32 @@ impl ShowStatus {
         // The replicas' results for this read are compared, in order to find a liar.
         let query = (encoding == Encoding::Store).then(|| KvOperation::Size.to_bytes().into());
         let timeout = globals.timeout().unwrap_or(DEFAULT_TIMEOUT);
-        let observer = Observer::new(globals.client_builder()?, timeout)?;
+        let directories = (&self.directories).into();
+        let config = ClientConfig::load_for_service(&globals.client_config_path()?, &directories)?;
+        let observer = Observer::new(globals.client_builder_of(config.clone())?, timeout)?;
         let probe_timeout = globals.timeout().unwrap_or(MAX_REQUEST_WAIT).min(MAX_REQUEST_WAIT);
         on_runtime(async {
-            let client = globals.client_builder()?.timeout(probe_timeout).connect().await?;
+            let client =
+                globals.client_builder_of(config)?.timeout(probe_timeout).connect().await?;
+            let metrics = Metrics::default();
+            self.metrics.serve(metrics.registry());
+            let mut headline = String::new();
             loop {
                 let checkup = observer.check(&client, query.clone(), probe_timeout).await;
                 let health = &checkup.health;
+                metrics.record(health);
+                let is_news = std::mem::replace(&mut headline, health.headline()) != headline;
+                if self.metrics.is_set() && !is_news {
+                    tokio::time::sleep(self.every).await;
+                    continue;
+                }
                 let serves_reads = health.is_available() || health.verdict == HealthVerdict::Full;
                 let requests = if encoding == Encoding::Store && serves_reads {
                     open_change_requests(&client, probe_timeout).await
                 } else {
                     Vec::new()
                 };
-                if self.watch && globals.output() == Output::Table {
+                if self.watch && !self.metrics.is_set() && globals.output() == Output::Table {
                     clear_screen();
                 }
                 let text = text::describe(&checkup, &requests);

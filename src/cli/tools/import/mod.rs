@@ -127,7 +127,7 @@ impl Command {
             let connect =
                 Import::connect(source, self.prefix.as_bytes(), client.clone(), cluster, &bar);
             let mut import = unless_stopped(stops.next(), connect).await?;
-            let plan = unless_stopped(stops.next(), import.plan(config.id)).await?;
+            let plan = unless_stopped(stops.next(), import.plan(client.client().id())).await?;
             let verdict = plan.check(options);
             if self.dry_run || verdict.is_err() {
                 bar.0.suspend(|| output.print(&describe_plan(&plan), &Report::new(&plan, None)))?;

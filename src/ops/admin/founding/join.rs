@@ -16,8 +16,8 @@ pub struct JoinOptions<'a> {
     /// The replica's data directory, as an absolute path.
     pub data: Option<&'a str>,
     pub admin_port: u16,
-    /// The IDs of its replica and its client, if a proposal added the party to a running cluster.
-    pub admitted: Option<(u16, u32)>,
+    /// The ID of its replica, if a proposal added the party to a running cluster.
+    pub admitted: Option<u16>,
     /// Whether to take the restored state from beside the cluster file, although the party has not
     /// rebuilt it.
     pub trusts_copy: bool,

@@ -64,7 +64,7 @@ impl Terms {
             warnings.push("faulty parties can block every change, even their own removal".into());
         }
         for client in clients {
-            let owner = admins.owner_of(&client.name);
+            let owner = self.file.owner_of(client);
             warnings.extend(rights_warnings(&client.name, Some(&owner), &client.rights()));
         }
         if parameters.bundle_bytes.min(parameters.result_bytes) < 2 * MAX_COMMAND_BYTES as u64 {
@@ -102,9 +102,11 @@ impl Terms {
                 self.restored.as_ref().map_or(unknown, |restored| &restored.text)
             );
         }
-        writeln!(out, "\nFirst clients:")?;
+        writeln!(out, "\nClients:")?;
         for client in &self.file.clients {
-            writeln!(out, "  {} {}", client.name, describe::rights(&client.rights()))?;
+            let owner = client.owner.as_ref().map(|owner| format!(", which belongs to {owner},"));
+            let rights = describe::rights(&client.rights());
+            writeln!(out, "  {}{} {rights}", client.name, owner.unwrap_or_default())?;
         }
         Ok(())
     }

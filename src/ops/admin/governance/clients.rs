@@ -1,15 +1,18 @@
 //! The clients of a cluster, and the keys of new ones.
 
+use super::error::KeyLossError;
 use super::{ArgumentError, GovernanceError, Planner, RefusedError};
 use quorate_client::internal::{ReadMode, current_epoch};
 use quorate_client::{Client, Error, KeyValueClient};
-use quorate_config::{AccessGrant, ClusterFile, new_client};
+use quorate_config::new_client::NewClient;
+use quorate_config::roles::Role;
+use quorate_config::{AccessGrant, ClusterFile};
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
 use quorate_core::size::Size;
 use quorate_core::types::{ClientId, Timestamp};
 use quorate_kv::{KvOperation, KvOutcome, KvRefusal};
-use quorate_message::{ClientChange, ClientRequest, CommandRefusal};
+use quorate_message::{Change, ClientChange, ClientRequest, CommandRefusal};
 use quorate_state::{ClientRecord, Denial, KeyRange, Owner, Right, Rights};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -118,28 +121,25 @@ pub fn revocation(name: &Name, record: ClientRecord) -> Result<ClientChange, Gov
     Ok(ClientChange::Revoke { name: name.clone(), owner: record.owner })
 }
 
-/// Creates a client's keys in a new directory. The default owner is the only founding
-/// administrator.
-pub fn create(
-    directory: &Path,
+/// The party that owns a new client. By default, that is the only founding administrator.
+pub fn owner_of_new<'a>(
     name: &Name,
-    owner: Option<&Name>,
-    file: &ClusterFile,
-) -> Result<ClientRequest, GovernanceError> {
+    given: Option<&'a Name>,
+    file: &'a ClusterFile,
+) -> Result<&'a Name, GovernanceError> {
     let only = file.admins.names.first().filter(|_| file.admins.names.len() == 1);
-    let owner = owner.or(only).ok_or_else(|| ArgumentError::NoOwner(name.clone()))?;
-    Ok(new_client::create(directory, name, Owner::Party(owner.clone()), file)?)
+    Ok(given.or(only).ok_or_else(|| ArgumentError::NoOwner(name.clone()))?)
 }
 
-/// The directory of a client whose keys are created while they are proposed.
+/// The clients whose keys are created in a directory while they are proposed.
 pub struct LocalKeys<'a> {
     directory: &'a Path,
-    is_created: bool,
+    pub created: Vec<NewClient>,
 }
 
 impl LocalKeys<'_> {
     pub fn new(directory: &Path) -> LocalKeys<'_> {
-        LocalKeys { directory, is_created: false }
+        LocalKeys { directory, created: Vec::new() }
     }
 
     /// Creates the keys of a client of the proposer.
@@ -147,17 +147,51 @@ impl LocalKeys<'_> {
         &mut self,
         name: &Name,
         planner: &Planner<'_>,
-    ) -> Result<ClientRequest, GovernanceError> {
-        let request = create(self.directory, name, Some(planner.proposer), planner.file)?;
-        self.is_created = true;
+        may_replace: bool,
+    ) -> Result<Box<ClientRequest>, GovernanceError> {
+        let Planner { proposer, file, .. } = planner;
+        let client = NewClient::create(self.directory, name, proposer, file, may_replace)?;
+        let request = Box::new(client.request.clone());
+        self.created.push(client);
         Ok(request)
     }
 
+    /// Creates those of the proposer's further clients that are not among `existing`, and plans to
+    /// add them. They get the limits of its first client, as they would have at the founding.
+    pub fn add_further_clients(
+        &mut self,
+        planner: &Planner<'_>,
+        existing: &[(ClientId, ClientRecord)],
+    ) -> Result<Vec<Change>, GovernanceError> {
+        let party = planner.proposer;
+        let find = |name: &Name| {
+            existing.iter().map(|(_, record)| record).find(|record| record.name == name.to_blob())
+        };
+        let limits = find(party).map(|first| first.rights.clone()).unwrap_or_default();
+        let mut changes = Vec::new();
+        for role in Role::ALL {
+            let name = role.name(party).map_err(ArgumentError::FurtherClient)?;
+            if find(&name).is_none() {
+                let keys = AccessGrant::rights(&role.grants(party)).keys;
+                let rights = Rights { keys, ..limits.clone() };
+                let request = self.create(&name, planner, false)?;
+                changes.push(Change::Client(ClientChange::Add { request, rights }));
+            }
+        }
+        if changes.is_empty() { Err(ArgumentError::HasFurtherClients.into()) } else { Ok(changes) }
+    }
+
     /// Deletes the keys, unless the cluster may have them or a blocked proposal can still install
-    /// them.
+    /// them. If their rotation has shut out the client that has carried it, we install them.
     pub fn clean_up_after(&self, error: &GovernanceError) {
-        if self.is_created && error.is_final() {
-            let _ = std::fs::remove_dir_all(self.directory);
+        for client in self.created.iter().rev() {
+            if error.is_final() {
+                client.discard();
+            } else if let GovernanceError::Unconfirmed { loss: KeyLossError::Rotated(_), .. } =
+                error
+            {
+                drop(client.install());
+            }
         }
     }
 }

@@ -2,9 +2,10 @@
 
 use super::{AdminKeyError, ProposalReport, QueryError};
 use quorate_client::{ConnectError, Error};
+use quorate_config::founding::FoundingError;
 use quorate_config::{ConfigError, InitError};
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, ReplicaId, Timestamp};
+use quorate_core::types::{ReplicaId, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_message::genesis::BadGenesis;
 use quorate_message::proposal::{KEPT_PROPOSALS, MAX_CHANGES};
@@ -71,11 +72,8 @@ impl From<QueryError> for GovernanceError {
 pub enum KeyLossError {
     #[error("client {} is now revoked, as the proposal asks", .0.escape_ascii())]
     Revoked(Blob),
-    #[error(
-        "the previous keys of client {0} are now invalid, as the proposal asks (write its new \
-         configuration with 'quorate client join {0} --id {1} --dir DIR')"
-    )]
-    Rotated(Name, ClientId),
+    #[error("the previous keys of client {0} are now invalid, as the proposal asks")]
+    Rotated(Name),
     #[error("the outcome is unknown, because this client's keys became invalid")]
     Unexplained,
 }
@@ -242,4 +240,8 @@ pub enum ArgumentError {
         "client_window must be at most 2048, or a replica could not queue the replies to a process"
     )]
     ClientWindow,
+    #[error(transparent)]
+    FurtherClient(FoundingError),
+    #[error("the cluster already has clients with all three names: see 'quorate client list'")]
+    HasFurtherClients,
 }

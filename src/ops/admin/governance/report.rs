@@ -10,8 +10,7 @@ use quorate_core::types::Timestamp;
 use quorate_message::describe::{self, names};
 use quorate_message::parameters::for_key_renewal;
 use quorate_message::{
-    AdminVerdict, Applied, Change, ChangeProposal, ClientChange, ProposalStanding, ProposalStatus,
-    SignedProposal,
+    AdminVerdict, Applied, Change, ChangeProposal, ProposalStanding, ProposalStatus, SignedProposal,
 };
 use quorate_state::Policy;
 use serde::{Serialize, Serializer};
@@ -250,7 +249,7 @@ impl ProposalReport {
         self.proposal
             .changes
             .iter()
-            .filter_map(|change| next_step(change, self.applied()?, binary))
+            .filter_map(|change| next_step(change, binary).filter(|_| self.applied().is_some()))
             .collect()
     }
 
@@ -384,16 +383,11 @@ fn truncated(line: &str) -> String {
 }
 
 /// What an operator does after a change was executed.
-fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String> {
-    let client = match &applied.clients[..] {
-        [only] => only.to_string(),
-        _ => "ID".into(),
-    };
+fn next_step(change: &Change, binary: &str) -> Option<String> {
     Some(match change {
         Change::Admit { replica, .. } => format!("Start {} now.", replica.name.label(replica.id)),
         Change::AddParty { party, replica, .. } => format!(
-            "On the host of {}: {binary} party join cluster.toml --replica {replica} \
-             --client-id {client} --dir /etc/quorate",
+            "On the host of {}: {binary} party join cluster.toml --replica {replica} --dir /etc/quorate",
             party.name
         ),
         Change::Remove(replica) => format!(
@@ -407,12 +401,6 @@ fn next_step(change: &Change, applied: &Applied, binary: &str) -> Option<String>
             "The replicas get their new keys with the next epoch: see 'quorate member list'.".into()
         }
         Change::SetParameters { .. } => "The parameters apply from the next epoch on.".into(),
-        Change::Client(change @ (ClientChange::Add { .. } | ClientChange::Rotate { .. })) => {
-            format!(
-                "On the client's host: quorate client join {} --id {client} --dir DIR",
-                change.name()
-            )
-        }
         Change::SetAdmin(_)
         | Change::RemoveAdmin(_)
         | Change::SetNeeded(_)
@@ -431,6 +419,7 @@ mod tests {
     use quorate_core::crypto::{PublicKey, SecretKey};
     use quorate_core::types::{Digest, ReplicaId, Span};
     use quorate_core::wire::Blob;
+    use quorate_message::ClientChange;
     use quorate_message::{Admins, Basis, ClientRequest, Parameters, ProposalId, ReplicaRef};
     use quorate_state::{Amendment, Owner, Reassignment, Rights};
 

@@ -114,7 +114,11 @@ impl Submitter<'_> {
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let Ok(builder) = ClientBuilder::from_file(&self.config.path) else { continue };
-            let Ok(probe) = builder.timeout(PROBE_INTERVAL).connect().await else { continue };
+            let probe = match builder.timeout(PROBE_INTERVAL).connect().await {
+                Ok(probe) => probe,
+                Err(ConnectError::NotListed) => return,
+                Err(_) => continue,
+            };
             let result = probe.clients().await;
             probe.close().await;
             if matches!(result, Err(Error::NotAuthorised(_))) {
@@ -133,15 +137,14 @@ impl Submitter<'_> {
             )
         };
         proposal.changes.iter().find(|change| may_invalidate(change))?;
-        let (id, record) =
-            self.client.clients().await.ok()?.into_iter().find(|(id, _)| *id == self.config.id)?;
+        let record = self.client.own_record().await.ok()??;
         let is_own = |name: &Name| *record.name == *name.as_str().as_bytes();
         let revoked = || Some(KeyLossError::Revoked(record.name.clone()));
         proposal.changes.iter().find_map(|change| match change {
             Change::RemoveAdmin(party) if record.owner == Owner::Party(party.clone()) => revoked(),
             Change::Client(ClientChange::Revoke { name, .. }) if is_own(name) => revoked(),
             Change::Client(ClientChange::Rotate { request, .. }) if is_own(&request.name) => {
-                Some(KeyLossError::Rotated(request.name.clone(), id))
+                Some(KeyLossError::Rotated(request.name.clone()))
             }
             _ => None,
         })

@@ -226,7 +226,7 @@ fn advise_not_ready(reason: NotReady, is_available: bool) -> &'static str {
         }
         NotVoting(ReportedParticipation::Halted) => {
             "has lost data, runs on an old copy of its data, or runs twice: make sure that no other \
-             process uses its keys, empty its data directory, and start it with --recover"
+             process uses its keys, empty its data directory, run 'quorate member recover', and start it"
         }
         NotReady::Diverged => {
             "has a state that differs from the certified one, and fetches the correct state: check its log"

@@ -12,7 +12,7 @@ const PARTIES: [&str; 4] = ["acme", "bolt", "cora", "dune"];
 
 /// Nobody must read these if the replicas cannot end the outage.
 const PROMISES_OF_A_REPAIR: [&str; 5] =
-    [": wait", "is waiting for", "do not restart", "fetches the", "--recover"];
+    [": wait", "is waiting for", "do not restart", "fetches the", "member recover"];
 
 struct Outage {
     name: &'static str,

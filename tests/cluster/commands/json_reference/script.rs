@@ -14,8 +14,8 @@
 //! | `opaque FIELD` | omits the fields of this object |
 //! | `## TITLE`, `> TEXT`, `// COMMENT` | a heading, a remark on the page, a comment |
 //!
-//! `$NAME` is the latest printed field of that name. `$address0` and `$port0` are free, up to 5. The
-//! file `password` has one line.
+//! `$NAME` is the latest printed field of that name. `$address0` and `$port0` are free, up to 5.
+//! `$quorate` is the binary, and the file `password` has one line.
 
 use super::shape::Shape;
 use crate::support::{Cluster, TEST_TIMEOUT, frequent_checkpoints, quorate, until_found};
@@ -118,6 +118,7 @@ impl Shell {
             variables.insert(format!("address{index}"), format!("127.0.0.1:{first}"));
             variables.insert(format!("port{index}"), second.to_string());
         }
+        variables.insert("quorate".to_owned(), env!("CARGO_BIN_EXE_quorate").to_owned());
         let cluster = Cluster::create_files(frequent_checkpoints());
         let password = cluster.layout.directory.join("password");
         std::fs::write(password, "correct horse\n").expect("a writable disk");
