@@ -1,8 +1,8 @@
 # The gateway as a sidecar of an application, which finds etcd at 127.0.0.1:2379. See config/helm/README.md.
-# Replace the images, the ids of the cluster and the client, and the names of the Secret and the ConfigMap, which you create with:
+# Replace the images, the id of the cluster, and the names of the Secret and the ConfigMap, which you create with:
 #
-#   kubectl create secret generic billing-quorate --from-file=client.key=keys/billing.key \
-#       --from-file=client-tls.key=keys/billing-tls.key
+#   kubectl create secret generic billing-quorate --from-file=client.key=keys/acme-billing.key \
+#       --from-file=client-tls.key=keys/acme-billing-tls.key
 #   kubectl create configmap quorate-cluster --from-file=config/cluster.toml
 apiVersion: v1
 kind: ConfigMap
@@ -12,7 +12,6 @@ data:
   client.toml: |
     cluster = "cluster.toml"
     cluster_id = "ef3617f105dd9024ac30facbd0fc0015aa88926f1065f62caf1848ac386d8d3f"
-    id = 4
     key = "../keys/client.key"
     tls_key = "../keys/client-tls.key"
     # The files of a Secret are links, and belong to root.

@@ -27,10 +27,6 @@ replica:
   resources:
     requests: { cpu: 500m, memory: 512Mi }
 
-# Set this after the replica has lost its volume: it fetches the state from the others, and gets a new voting key.
-# Otherwise a pod with an empty volume waits. This never deletes data. It must be false for the first start.
-recover: false
-
 persistence:
   # Twice `data_bytes`, a window of batches, and the ledger take 7 GiB with the default parameters.
   size: 10Gi
@@ -67,7 +63,7 @@ group: quorate
 gateway:
   enabled: false
   replicas: 1
-  # `id` in the client.toml that `quorate party join` wrote.
+  # The ID of its client. Default: the one that the replicas name for its keys.
   clientId: null
   # An existing Secret with client.key and client-tls.key.
   secret: ""
@@ -89,7 +85,7 @@ gateway:
   resources:
     requests: { cpu: 100m, memory: 512Mi }
 
-# Saves the ledger on a volume of its own. `clientId` and `secret` are as for the gateway. Use a client with `--allow r:`.
+# Saves the ledger on a volume of its own. `clientId` and `secret` are as for the gateway. Use your party's client for backups.
 ledger:
   enabled: false
   clientId: null
@@ -114,6 +110,14 @@ snapshots:
   persistence: { size: 30Gi, storageClass: "" }
   resources:
     requests: { cpu: 100m, memory: 512Mi }
+
+# The health check, for the alert that the cluster has no replica to spare. Use your party's client for monitoring.
+monitor:
+  enabled: false
+  clientId: null
+  secret: ""
+  resources:
+    requests: { cpu: 10m, memory: 64Mi }
 
 podAnnotations: {}
 podLabels: {}

@@ -7,16 +7,18 @@ repository=$PWD chart=$(echo "$packages"/*.tgz) parties=(acme bolt cora dune)
 mkdir -p "$packages/../kubelet" && mount -t tmpfs -o mode=755 tmpfs "$packages/../kubelet" && cd "$packages/../kubelet" || exit
 directory=$PWD await_pause=1
 touch log-none
+git -C "$repository" archive "$(tail -n 1 "$repository/tests/releases.txt" | cut -d ' ' -f 2):config/helm/quorate" --prefix previous/ | tar -x
 trap '(($? == 0)) || { kubectl get pods; kubectl get events | tail; tail -n 5 logs/kubelet logs/node/pods/*/*/*.log; } >&2' EXIT
 tar --extract --file "$packages"/quorate-[0-9]*.tar.gz --strip-components 1 --wildcards "*/bin/quorate"
 QUORATE=$directory/bin/quorate
+version=$(helm show chart "$chart" | sed -n 's/^version: //p')
 isolate
 start_node
 
 prints() { [[ $("${@:2}" 2>&1) == *"$1"* ]]; }
 setting() { sed -n "s/^$1 = //p" "$2" | tr -d '"'; }
 rolled_out() { kubectl rollout status "$1" --timeout 240s >/dev/null; }
-upgrade() { helm upgrade "$1" "$chart" --reuse-values "${@:2}" >/dev/null; }
+upgrade() { helm upgrade "$1" "$chart" --reset-then-reuse-values "${@:2}" >/dev/null; }
 waits() { await "$1 waits for a key" 180 prints Waiting kubectl logs "$1-0" -c prepare; }
 receive() { kubectl exec -i "$1-0" -c prepare -- quorate volume receive "$2" <"$1/$3"; }
 application() { kubectl exec deployment/billing -c billing -- etcdctl --command-timeout 60s "$@"; }
@@ -35,7 +37,7 @@ create_parties() {
 # The smaller request lets all pods fit on two cores.
 install_replica() {
     kubectl create secret generic "$1-replica" --from-file "$1/keys/replica-tls.key"
-    helm install "$1" "$chart" --set image.repository=localhost/quorate --set-file "cluster=$1/config/cluster.toml" \
+    helm install "$1" "$chart" --set "image.repository=localhost/quorate,image.tag=$version" --set-file "cluster=$1/config/cluster.toml" \
         --set-string "clusterId=$(setting cluster_id "$1/config/replica.toml")" \
         --set "replica.id=$(setting id "$1/config/replica.toml"),replica.secret=$1-replica" \
         --set "replica.address=$(setting address "$1/config/replica.toml"),replica.resources.requests.cpu=100m" >/dev/null
@@ -49,7 +51,8 @@ join_and_install() {
     for party in "${parties[@]}"; do waits "$party"; done
 }
 
-say "the founders agree on a wrong port, and correct it after the first start"
+say "with the previous release's chart, the founders agree on a wrong port, and correct it after the first start"
+current_chart=$chart chart=$directory/previous
 create_parties 7101
 "$QUORATE" party assemble ./*.party --name trade --dir out >/dev/null
 join_and_install
@@ -61,16 +64,47 @@ for party in "${parties[@]}"; do
 done
 healthy "the cluster is founded"
 
+say "the chart is upgraded, rolled back, and upgraded again"
+kubectl create secret generic bolt-client --from-file bolt/keys/client.key --from-file bolt/keys/client-tls.key
+upgrade bolt --set gateway.enabled=true,gateway.clientId=1,gateway.secret=bolt-client,gateway.resources.requests.cpu=10m
+chart=$current_chart
+settled() {
+    rolled_out "statefulset/$1"
+    healthy "$1 has its new chart"
+}
+upgrade bolt
+settled bolt
+kubectl get service bolt-metrics bolt-gateway-metrics >/dev/null
+helm rollback bolt >/dev/null
+settled bolt
+! kubectl get service bolt-metrics &>/dev/null || fail "the rollback has kept a new Service"
+# With this option, the chart lacks its new defaults.
+helm upgrade bolt "$chart" --reuse-values >/dev/null
+settled bolt
+rolled_out deployment/bolt-gateway
+kubectl exec deployment/bolt-gateway -- quorate put bolt/greeting hello
+upgrade bolt --set gateway.enabled=false
+for party in acme cora dune; do
+    upgrade "$party" --set recover=true
+    settled "$party"
+done
+
 say "the other services have pods of their own, and cannot stop the replica"
 replica=$(kubectl get pod acme-0 --output 'jsonpath={.metadata.uid}')
-kubectl create secret generic acme-client --from-file acme/keys/client.key --from-file acme/keys/client-tls.key
+for client in acme-app backup monitor; do
+    kubectl create secret generic "acme-${client#acme-}" \
+        --from-file "client.key=acme/keys/$client.key" --from-file "client-tls.key=acme/keys/$client-tls.key"
+done
 options=(--set "podDisruptionBudget.enabled=true,podDisruptionBudget.minAvailable=3,snapshots.every=20s,snapshots.keep=2")
-for service in gateway ledger snapshots; do
-    options+=(--set "$service.enabled=true,$service.clientId=0,$service.secret=acme-client")
+for service in gateway:app ledger:backup snapshots:backup monitor:monitor; do
+    options+=(--set "${service%:*}.enabled=true,${service%:*}.secret=acme-${service#*:}")
 done
 upgrade acme "${options[@]}"
 rolled_out deployment/acme-gateway
 kubectl exec deployment/acme-gateway -- quorate put acme/greeting hello
+for exported in metrics:7200/quorate_is_ready gateway-metrics:7400/quorate_gateway_has_quorum monitor:7400/quorate_cluster_is_healthy; do
+    await "$exported" 120 prints "${exported#*/} 1" curl --silent "acme-${exported%/*}/metrics"
+done
 upgrade acme --set gateway.tlsSecret=acme-tls,gateway.clientCaSecret=acme-client-ca
 address=$(kubectl get service acme-gateway --output 'jsonpath={.spec.clusterIP}')
 mkdir tls
@@ -90,12 +124,12 @@ upgrade acme --set gateway.usersSecret=acme-users,gateway.passwordsOnly=true
 await "the gateway serves with a password" 240 prints hello "${get[@]}" --user "app:correct horse"
 ! "${get[@]}" --user app:wrong &>/dev/null || fail "the gateway serves a client with a wrong password"
 prints "$replica" kubectl get pod acme-0 --output json || fail "the replica has restarted"
-! prints acme-client kubectl get pod acme-0 --output json || fail "the replica's pod has the client's keys"
+! prints acme-app kubectl get pod acme-0 --output json || fail "the replica's pod has the client's keys"
 
 say "an application writes through its sidecar from now on"
 kubectl create secret generic billing-quorate --from-file bolt/keys/client.key --from-file bolt/keys/client-tls.key
 kubectl create configmap quorate-cluster --from-file bolt/config/cluster.toml
-sed "s/ id = 4/ id = 1/; s/cluster_id = .*/$(grep ^cluster_id bolt/config/client.toml)/; s|localhost/billing|&:1|" \
+sed "s/cluster_id = .*/$(grep ^cluster_id bolt/config/client.toml)/; s|localhost/billing|&:1|" \
     "$repository/config/helm/sidecar.yaml" | kubectl apply --filename -
 rolled_out deployment/billing
 await "a read through the sidecar" 60 prints hello application get acme/greeting
@@ -126,11 +160,11 @@ for party in "${parties[@]}"; do
     healthy "$party has restarted"
 done
 
-say "a pod with a new volume waits, until 'recover' is set"
+say "a pod with a new volume waits, until its operator permits a recovery"
 kubectl delete pvc data-dune-0 --wait=false
 kubectl delete pod dune-0
 waits dune
-upgrade dune --set recover=true
+kubectl exec dune-0 -c prepare -- quorate member recover
 rolled_out statefulset/dune
 healthy "dune has recovered"
 

@@ -1,9 +1,11 @@
 {{/* The services that are clients of the cluster. They share no pod and no volume with the replica. */}}
-{{- range $component := list "gateway" "ledger" "snapshots" }}
-{{- $own := get $.Values $component }}
+{{- range $component := list "gateway" "ledger" "snapshots" "monitor" }}
+{{- /* With --reuse-values, the defaults of a newer chart are missing. */}}
+{{- $own := get $.Values $component | default dict }}
 {{- if $own.enabled }}
 {{- $name := printf "%s-%s" (include "quorate.name" $) $component }}
 {{- $isGateway := eq $component "gateway" }}
+{{- $isBackup := has $component (list "ledger" "snapshots") }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -15,18 +17,19 @@ data:
   client.toml: |
     cluster = "cluster.toml"
     cluster_id = {{ quote $.Values.clusterId }}
+    {{- if not (kindIs "invalid" $own.clientId) }}
     id = {{ int $own.clientId }}
+    {{- end }}
     key = "/etc/quorate/keys/client.key"
     tls_key = "/etc/quorate/keys/client-tls.key"
     # The files of a Secret are links, and belong to root.
     insecure_key_permissions = true
-{{- if not $isGateway }}
 ---
 # Scrape this name, so that a missing pod raises the alert.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
+  name: {{ $name }}{{ if $isGateway }}-metrics{{ end }}
   labels: {{- include "quorate.labels" $ | nindent 4 }}
 spec:
   selector:
@@ -34,16 +37,15 @@ spec:
     app.kubernetes.io/component: {{ $component }}
   ports:
     - { name: metrics, port: 7400, targetPort: metrics }
-{{- end }}
 ---
 apiVersion: apps/v1
-kind: {{ ternary "Deployment" "StatefulSet" $isGateway }}
+kind: {{ ternary "StatefulSet" "Deployment" $isBackup }}
 metadata:
   name: {{ $name }}
   labels: {{- include "quorate.labels" $ | nindent 4 }}
 spec:
   replicas: {{ $own.replicas | default 1 }}
-  {{- if not $isGateway }}
+  {{- if $isBackup }}
   serviceName: {{ $name }}
   podManagementPolicy: Parallel
   {{- end }}
@@ -88,6 +90,10 @@ spec:
             {{- if $own.usersSecret }}
             - --users=/etc/quorate/users/users
             {{- end }}
+            {{- else if not $isBackup }}
+            - status
+            - --watch
+            - --every=30s
             {{- else }}
             {{- if eq $component "ledger" }}
             - ledger
@@ -151,7 +157,7 @@ spec:
         - name: users
           secret: { secretName: {{ quote . }}, defaultMode: 288 }
         {{- end }}
-  {{- if $isGateway }}
+  {{- if not $isBackup }}
         - name: state
           emptyDir: {}
   {{- else }}

@@ -7,7 +7,7 @@ spec:
   # Never more: a second pod with the same key would be a faulty replica.
   replicas: 1
   serviceName: {{ include "quorate.name" . }}
-  # Lets an upgrade replace a pod that is not ready, such as one that waits for `recover`.
+  # Lets an upgrade replace a pod that is not ready, such as one that waits for its first key.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -40,10 +40,10 @@ spec:
                   matchLabels: {{- include "quorate.group" $ | nindent 20 }}
         {{- end }}
       initContainers:
-        # With an empty volume, this waits until an operator sends the first voting key or sets `recover`.
+        # With an empty volume, this waits until an operator sends the first voting key or permits a recovery.
         - name: prepare
           {{- include "quorate.container" . | nindent 10 }}
-          args: [volume, prepare, --cluster, /etc/quorate/config/cluster.toml{{ if .Values.recover }}, --recover{{ end }}]
+          args: [volume, prepare, --cluster, /etc/quorate/config/cluster.toml]
           {{- if not .Values.replica.address }}
           env:
             - { name: QUORATE_FOUNDER, value: {{ int .Values.replica.id | quote }} }
@@ -55,7 +55,7 @@ spec:
       containers:
         - name: replica
           {{- include "quorate.container" . | nindent 10 }}
-          args: [node, --config, /etc/quorate/config/replica.toml{{ if .Values.recover }}, --recover{{ end }}]
+          args: [node, --config, /etc/quorate/config/replica.toml]
           ports:
             - { name: replica, containerPort: 7100 }
             - { name: admin, containerPort: 7200 }
