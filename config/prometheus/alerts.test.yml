@@ -13,7 +13,10 @@ tests:
       - { series: 'up{instance="upgraded-and-rolled-back"}', values: 1x60 }
       - { series: 'quorate_start_time_seconds{instance="crashes-until-10m"}', values: 0+1x10 10x50 }
       - { series: 'quorate_start_time_seconds{instance="crashes-every-12m"}', values: 0x11 1x11 2x11 3x11 4x12 }
-      - { series: 'quorate_start_time_seconds{instance="upgraded-and-rolled-back"}', values: 0x5 1x5 2x50 }
+      - { series: 'quorate_start_time_seconds{instance="upgraded-and-rolled-back"}', values: 0+1x10 10x50 }
+      - { series: 'quorate_start_after_crash_time_seconds{instance="crashes-until-10m"}', values: 0+1x10 10x50 }
+      - { series: 'quorate_start_after_crash_time_seconds{instance="crashes-every-12m"}', values: 0x11 1x11 2x11 3x11 4x12 }
+      - { series: 'quorate_start_after_crash_time_seconds{instance="upgraded-and-rolled-back"}', values: 0 1 0 3 0x60 }
     promql_expr_test:
       - expr: &firing count by (alertname, severity, instance) (ALERTS{alertstate="firing"})
         eval_time: 1m
@@ -51,6 +54,23 @@ tests:
           - { labels: '{alertname="QuorateReplicaNotReady",severity="critical",instance="full-disk"}', value: 1 }
           - { labels: '{alertname="QuoratePeerMissing",severity="warning",instance="sees-outage"}', value: 1 }
           - { labels: '{alertname="QuoratePeerMissing",severity="warning",instance="sees-two-outages"}', value: 2 }
+  - name: what the health check sees
+    interval: 1m
+    input_series:
+      - { series: 'quorate_cluster_failures_tolerated{instance="no-spare"}', values: 0x30 }
+      - { series: 'quorate_cluster_is_healthy{instance="no-spare"}', values: 0x30 }
+      - { series: 'quorate_cluster_failures_tolerated{instance="one-of-seven-down"}', values: 1x30 }
+      - { series: 'quorate_cluster_is_healthy{instance="one-of-seven-down"}', values: 0x30 }
+      - { series: 'quorate_cluster_failures_tolerated{instance="restart"}', values: 1x15 0x5 1x10 }
+      - { series: 'quorate_cluster_is_healthy{instance="restart"}', values: 1x15 0x5 1x10 }
+      - { series: 'up{instance="check-down",job="quorate-monitor"}', values: 0x30 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="QuorateNoReplicaToSpare",severity="critical",instance="no-spare"}', value: 1 }
+          - { labels: '{alertname="QuorateHealthCheckFails",severity="warning",instance="one-of-seven-down"}', value: 1 }
+          - { labels: '{alertname="QuorateHealthCheckFails",severity="warning",instance="check-down"}', value: 1 }
   - name: a slow cluster
     interval: 1m
     input_series:
@@ -211,7 +231,8 @@ tests:
   - name: a gateway that cannot serve
     interval: 1m
     input_series:
-      - { series: 'up{instance="down",job="quorate-gateway"}', values: 0x30 }
+      - { series: 'up{instance="down",job="quorate-gateway"}', values: 1 0x30 }
+      - { series: 'up{instance="unused-port",job="quorate-gateway"}', values: 0x30 }
       - { series: 'quorate_gateway_has_quorum{instance="cut-off"}', values: 0x30 }
       - { series: 'quorate_gateway_watches_stalled{instance="stalled"}', values: 1x30 }
       - { series: 'quorate_gateway_has_quorum{instance="working"}', values: 1x30 }

@@ -3,16 +3,16 @@
 groups:
   - name: quorate
     rules:
-      # systemd restarts a replica so quickly that a scrape may never find it down. `and up` leaves out a host that
-      # is no longer a target.
+      # systemd restarts a replica so quickly that a scrape may never find it down, so we also count its crashes.
+      # `and up` leaves out a host that is no longer a target.
       - alert: QuorateReplicaDown
         expr: |
           up{job="quorate"} == 0
-          or changes(quorate_start_time_seconds[1h]) > 3 and changes(quorate_start_time_seconds[15m]) > 0 and up
+          or changes((quorate_start_after_crash_time_seconds > 0)[1h:]) > 2 and changes(quorate_start_time_seconds[15m]) > 0 and up
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "Your replica {{ $labels.instance }} does not answer, or keeps restarting."
+          summary: "Your replica {{ $labels.instance }} does not answer, or keeps crashing."
           runbook_url: docs/guides/runbooks.md#replica-down
       - alert: QuorateReplicaNotReady
         expr: quorate_is_ready == 0
@@ -30,6 +30,21 @@ groups:
         annotations:
           summary: "The replica of {{ $labels.name }} is not connected to {{ $labels.instance }}."
           runbook_url: docs/guides/runbooks.md#replica-down
+      # The health check is a client, so it also sees another party's replica that is connected, but does not vote.
+      - alert: QuorateNoReplicaToSpare
+        expr: quorate_cluster_failures_tolerated == 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster cannot tolerate a further failure. 'quorate status' says why."
+          runbook_url: docs/guides/runbooks.md#no-replica-to-spare
+      - alert: QuorateHealthCheckFails
+        expr: up{job="quorate-monitor"} == 0 or quorate_cluster_is_healthy == 0 and quorate_cluster_failures_tolerated > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The service quorate-monitor is down, or 'quorate status' reports a problem."
+          runbook_url: docs/guides/runbooks.md#no-replica-to-spare
       # A single long wait raises no alert, and planned hand-overs of the primary have other causes. None of these
       # metrics shows who is at fault, so the alert names nobody.
       - alert: QuorateSlowCluster
@@ -145,8 +160,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has seen a second process with the TLS key of a replica. 'quorate status' names it."
           runbook_url: docs/guides/runbooks.md#impersonated-replica
+      # Prometheus scrapes more ports than most hosts have gateways, so a port counts only if it was in use lately.
       - alert: QuorateGatewayCannotServe
-        expr: up{job="quorate-gateway"} == 0 or quorate_gateway_has_quorum == 0 or quorate_gateway_watches_stalled == 1
+        expr: |
+          up{job="quorate-gateway"} == 0 and max_over_time(up[1d]) == 1
+          or quorate_gateway_has_quorum == 0
+          or quorate_gateway_watches_stalled == 1
         for: 1m
         labels: { severity: critical }
         annotations:

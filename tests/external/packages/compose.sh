@@ -26,9 +26,10 @@ await "the console shows the cluster" 60 \
     prints dune curl --silent --header "Authorization: Bearer $token" 127.0.0.1:7300/api/cluster
 
 say "Prometheus finds no alert, and then a stopped replica"
-cp "$directory/tarball/share/quorate/prometheus/alerts.yml" "$directory"
-sed -e 's|REPLICA_HOST|127.0.0.1|; s|:742|:2379|' -e '/job_name: quorate-ledger/,$d; s/15s/1s/; s/"127.0.0.1:7200"/&, "127.0.0.1:7201", "127.0.0.1:7202", "127.0.0.1:7203"/' \
-    "$directory/tarball/share/quorate/prometheus/prometheus.yml" >"$directory/prometheus.yml"
+"$QUORATE" config prometheus 127.0.0.1 --dir "$directory" &>/dev/null
+sed -i -e "s|^rule_files: .*|rule_files: [$directory/tarball/share/quorate/prometheus/alerts.yml]|; s|:742|:2379|" \
+    -e '/job_name: quorate-ledger/,$d; s/15s/1s/; s/"127.0.0.1:7200"/&, "127.0.0.1:7201", "127.0.0.1:7202", "127.0.0.1:7203"/' \
+    "$directory/prometheus.yml"
 prometheus --config.file "$directory/prometheus.yml" --storage.tsdb.path "$directory/tsdb" \
     --web.listen-address 127.0.0.1:9090 >"$directory/log-prometheus" 2>&1 &
 pids[1]=$!

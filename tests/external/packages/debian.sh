@@ -28,7 +28,7 @@ as_root mount --make-rshared /
 
 say "installing the package, and founding a cluster"
 as_root dpkg --install /srv/quorate.deb
-as_root systemd-analyze verify --man=no quorate{,-gateway,-ledger,-snapshots}.service
+as_root systemd-analyze verify --man=no quorate{,-gateway,-gateway@acme-app,-ledger,-monitor,-snapshots}.service
 # The other parties run outside the container.
 others=(bolt cora dune)
 as_operator "quorate party new acme --address localhost:7100 --dir /etc/quorate" >/dev/null
@@ -45,17 +45,16 @@ for id in 1 2 3; do
     "$QUORATE" node --config "$party/config/replica.toml" >"$directory/log-$id" 2>&1 &
     pids[id]=$!
 done
-as_root systemctl enable --now quorate{,-gateway}
+as_root systemctl enable --now quorate{,-gateway@acme-app,-ledger,-monitor,-snapshots}
 is_ready() { curl --fail --silent 127.0.0.1:7200/readyz; }
 await "the replica serves" 120 is_ready
 prints "written" as_operator "quorate put acme/greeting hello --config config/client.toml"
-socket=/run/quorate-gateway/gateway.sock
+socket=/run/quorate/acme-app/gateway.sock
 etcdctl_on_socket() { etcdctl --endpoints "unix:///proc/$(podman inspect --format '{{.State.Pid}}' host)/root$socket" "$@"; }
 await "the gateway serves" 60 etcdctl_on_socket put acme/etcd works
 [[ ! -e $root/etc/quorate/keys/replica.key && ! -e $root/var/lib/quorate-replica/replica.key ]] ||
     fail "the first voting key must be deleted"
 
-say "the backups get a client that can only read"
 as_party() { "$QUORATE" "${@:2}" --config "$directory/$1/config/client.toml"; }
 approve() { # PROPOSAL
     local party digest
@@ -64,10 +63,6 @@ approve() { # PROPOSAL
         as_party "$party" proposal approve "$1" --digest "$digest" --admin-key "$directory/$party/keys/admin.key" >/dev/null
     done
 }
-as_operator "quorate client add backup --allow r: --dir next --admin-key keys/admin.key --config config/client.toml" >/dev/null
-approve acme/1
-as_operator "mv next/keys/* keys && sed 's/^id = .*/id = 4/; s|keys/client|keys/backup|' config/client.toml >config/backup.toml"
-as_root systemctl enable --now quorate-{ledger,snapshots}
 await "the backups have started" 60 as_root ls /var/lib/quorate-{ledger,snapshots}/cluster.toml
 
 say "a compromised replica reads no other key, and changes nothing that others trust"
@@ -76,22 +71,22 @@ escaped() { as_root runuser -u quorate -- sh -c "$1" 2>/dev/null; }
 confined() { as_root nsenter --mount --target "$(property MainPID quorate)" runuser -u quorate -- sh -c "$1" 2>/dev/null; }
 confined "cat /run/credentials/quorate.service/replica-tls.key /etc/quorate/config/cluster.toml" >/dev/null
 escaped "touch /var/lib/quorate-replica/cluster.toml"
-gateway=$(property MainPID quorate-gateway)
-for file in /etc/quorate/keys/{admin,client,client-tls,backup}.key /var/lib/quorate-{gateway,ledger,snapshots}/cluster.toml \
-    "/proc/$gateway/root/run/credentials/quorate-gateway.service/client.key"; do
+gateway=$(property MainPID quorate-gateway@acme-app)
+for file in /etc/quorate/keys/{admin,client,client-tls,backup,acme-app}.key /var/lib/quorate-{gateway-acme-app,ledger,snapshots}/cluster.toml \
+    "/proc/$gateway/root/run/credentials/quorate-gateway@acme-app.service/acme-app.key"; do
     as_root test -s "$file"
     if escaped "cat $file" || confined "cat $file"; then fail "the replica can read $file"; fi
 done
 ask_gateway="curl --fail --silent --noproxy '*' --unix-socket $socket localhost/version"
-prints etcdserver as_root runuser -u nobody -g quorate-apps -- sh -c "$ask_gateway"
+prints etcdserver as_root runuser -u nobody -g gw-acme-app -- sh -c "$ask_gateway"
 prints "quorate_gateway_has_quorum 1" curl --silent 127.0.0.1:742/metrics
 for attack in "$ask_gateway" "rm -f $socket" "mv /etc/quorate/keys /etc/quorate/moved" "mv /etc/quorate/config /etc/quorate/moved" \
-    "cat /run/credentials/quorate-gateway.service/client.key" "kill $gateway" \
+    "cat /run/credentials/quorate-gateway@acme-app.service/acme-app.key" "kill $gateway" \
     "echo >>/etc/quorate/config/"{cluster,client,replica}.toml "touch /etc/quorate/"{config,keys}/new \
-    "touch /var/lib/quorate-gateway/new"; do
+    "touch /var/lib/quorate-gateway-acme-app/new"; do
     if escaped "$attack" || confined "$attack"; then fail "the replica can: $attack"; fi
 done
-! as_root runuser -u quorate-gateway -- ls /var/lib/quorate &>/dev/null || fail "the gateway can read the replica's data"
+! as_root runuser -u gw-acme-app -- ls /var/lib/quorate &>/dev/null || fail "the gateway can read the replica's data"
 
 say "the ledger and the snapshots need no script"
 await "the ledger has the write" 60 prints works as_operator \
@@ -108,7 +103,7 @@ as_root systemctl start quorate-ledger
 say "each service saves new epochs, and the replica restarts after a crash"
 as_party dune member move 3 --address localhost:7113 --admin-key "$directory/dune/keys/admin.key" >/dev/null
 approve dune/1
-for service in replica gateway ledger snapshots; do
+for service in replica gateway-acme-app ledger monitor snapshots; do
     await "the $service has saved the new address" 120 grep -q localhost:7113 "$root/var/lib/quorate-$service/cluster.toml"
 done
 ! grep -q localhost:7113 "$root/etc/quorate/config/cluster.toml" || fail "a service has written the configuration"
@@ -129,5 +124,5 @@ as_root systemctl start quorate
 
 say "a purge stops the replica, and keeps keys and data"
 prints "Kept /var/lib/quorate" as_root dpkg --purge quorate
-prints inactive property ActiveState quorate
+for unit in quorate quorate-gateway@acme-app; do prints inactive property ActiveState $unit; done
 [[ -s $root/etc/quorate/keys/admin.key && -s $root/var/lib/quorate/states.redb ]] || fail "keys or data are gone"

@@ -44,12 +44,12 @@ lint() {
     local unit version chart=(config/helm/quorate --set-file cluster=config/examples/cluster.toml
         --set-string "clusterId=$(sed -n 's/^cluster_id = "\(.*\)"/\1/p' config/examples/replica-0.toml)"
         --set "image.repository=quorate,replica.id=0,replica.secret=keys")
-    promtool check config config/prometheus/prometheus.yml
+    promtool check config <(sed "s|ALERTS|$PWD/config/prometheus/alerts.yml|" config/prometheus/prometheus.yml)
     promtool test rules config/prometheus/alerts.test.yml
     PYTHONPATH=tests/external python3 -B tests/external/operators/story.py --coverage
     helm lint --strict --quiet "${chart[@]}"
-    helm lint --strict --quiet "${chart[@]}" --set recover=true,podDisruptionBudget.enabled=true,podDisruptionBudget.minAvailable=3 \
-        --set ledger.enabled=true,ledger.clientId=0,ledger.secret=keys,snapshots.enabled=true,snapshots.clientId=0,snapshots.secret=keys \
+    helm lint --strict --quiet "${chart[@]}" --set monitor.enabled=true,monitor.secret=keys,podDisruptionBudget.enabled=true,podDisruptionBudget.minAvailable=3 \
+        --set ledger.enabled=true,ledger.secret=keys,snapshots.enabled=true,snapshots.clientId=0,snapshots.secret=keys \
         --set gateway.enabled=true,gateway.clientId=0,gateway.secret=keys,gateway.tlsSecret=tls,gateway.usersSecret=users \
         --set gateway.clientCaSecret=clients
     if helm template "${chart[@]}" --set gateway.enabled=true,gateway.clientId=0,gateway.secret=keys,gateway.tlsSecret=tls &>/dev/null; then
@@ -57,7 +57,8 @@ lint() {
         exit 1
     fi
     for unit in config/systemd/*.service; do
-        systemd-analyze security --offline=true --threshold=29 "$unit" | tail -n 1
+        # This one only runs systemd-sysusers.
+        [[ $unit == *-user@.service ]] || systemd-analyze security --offline=true --threshold=29 "$unit" | tail -n 1
     done
     actionlint .github/workflows/*.yml
     shellcheck --external-sources tests/external/{packages,operators}/*.sh config/debian/{postinst,prerm,postrm}

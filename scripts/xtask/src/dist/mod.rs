@@ -34,7 +34,15 @@ pub const PRODUCTION: &str = "--package quorate --no-default-features --features
 
 const TOOLS: [&str; 6] = ["dpkg-deb", "gzip", "helm", "maturin", "podman", "tar"];
 
-const UNITS: [&str; 4] = ["quorate", "quorate-gateway", "quorate-ledger", "quorate-snapshots"];
+const UNITS: [&str; 7] = [
+    "quorate",
+    "quorate-gateway",
+    "quorate-gateway@",
+    "quorate-gateway-user@",
+    "quorate-ledger",
+    "quorate-monitor",
+    "quorate-snapshots",
+];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Edition {
@@ -179,7 +187,6 @@ impl Release {
         let others = [
             ("systemd/sysusers.conf", "lib/sysusers.d/quorate.conf"),
             ("prometheus/alerts.yml", "share/quorate/prometheus/alerts.yml"),
-            ("prometheus/prometheus.yml", "share/quorate/prometheus/prometheus.yml"),
             ("grafana/quorate.json", "share/quorate/grafana/quorate.json"),
             ("container/compose.yaml", "share/quorate/compose.yaml"),
         ];
