@@ -6,13 +6,14 @@ import re
 import time
 from pathlib import Path
 
-from alerts import evaluate, expect_alert, expect_no_alert, fired_within
+from alerts import Pager, evaluate, expect_alert, expect_no_alert, fired_within
 from coverage_of_runbooks import covers
 from hosts import PARTIES, run, wait_until, write
-from tutorial import TutorialError
+from tutorial import ROOT, TutorialError
 
 CONFIG = "/etc/quorate/config/replica.toml"
-ETCDCTL = "etcdctl --endpoints unix:///run/quorate-gateway/gateway.sock --command-timeout 60s"
+SOCKET = "/run/quorate/acme-app/gateway.sock"
+ETCDCTL = f"etcdctl --endpoints unix://{SOCKET} --command-timeout 60s"
 VOLUME = "/var/volume"
 
 # Sends an endless ClientHello in TLS records of one byte each. Unlike a flood of connections, this is one even on a slow machine.
@@ -121,9 +122,10 @@ def addresses_of_replicas(story):
     return [member["address"] for member in members]
 
 
-def last_batch(report):
-    """The last batch of a ledger according to `ledger verify`, or 0 if it has failed."""
-    return report.get("proven", {}).get("seq", 0)
+def rotate_and_forget_to_copy(story, client, overlap):
+    words = {"acme-app,acme-backup,acme-monitor,acme --dir .": f"{client} --overlap {overlap} --dir .", "of acme-app, whose": "..."}
+    words["./config/acme-app.toml"] = "..."
+    story.guide("keys.md", words).follow("Clients", forgetting=("rsync", "quorate client list"))
 
 
 def expect_quiet(parties, since):
@@ -133,7 +135,58 @@ def expect_quiet(parties, since):
             raise TutorialError(f"{party.name} was paged for another party's problem: {fired}")
 
 
+# Bad luck.
+
+
+def beside_a_stopped_replica(chapter):
+    """Returns the same chapter, except that bolt's replica is down whenever somebody follows a runbook."""
+
+    @covers(blaming=PARTIES)
+    def unlucky_chapter(story):
+        story.unlucky_party = story.parties["bolt"]
+        chapter(story)
+        story.unlucky_party = None
+
+    unlucky_chapter.__name__ = f"{chapter.__name__}_beside_a_stopped_replica"
+    return unlucky_chapter
+
+
+def with_a_stopped_replica(story, guide):
+    follow = guide.follow
+
+    def follow_meanwhile(*sections, **options):
+        story.unlucky_party.host.run("systemctl stop quorate")
+        follow(*sections, **options)
+        story.unlucky_party.host.run("systemctl start quorate")
+        story.wait_until_healthy()
+        return guide
+
+    guide.words["healthy: all 4 replicas participating; tolerates 1"] = "degraded: 3 of 4 replicas participating; tolerates no"
+    guide.has_second_fault = True
+    guide.follow = follow_meanwhile
+    return guide
+
+
 # The chapters.
+
+
+@covers("No replica to spare", "QuorateNoReplicaToSpare critical", "QuorateHealthCheckFails warning", blaming=["dune"])
+def run_out_of_spare_replicas(story):
+    acme = story.parties["acme"]
+    dune = story.parties["dune"]
+    Pager.pages.clear()
+    dune.host.run("systemctl stop quorate")
+    expect_alert(acme.monitor, "QuorateNoReplicaToSpare critical")
+    Pager.expect("acme", "QuorateNoReplicaToSpare")
+
+    # The check and the second copy of the backups page their operator when they fail themselves.
+    acme.monitor.run("systemctl stop quorate-monitor quorate-snapshots")
+    expect_alert(acme.monitor, "QuorateHealthCheckFails warning")
+    for alert in ["QuorateHealthCheckFails", "QuorateBackupBehind"]:
+        Pager.expect("acme", alert)
+    acme.monitor.run("systemctl start quorate-snapshots")
+    dune.host.run("systemctl start quorate")
+    story.runbook().follow("No replica to spare")
 
 
 @covers("Replica down", "QuorateReplicaDown critical", blaming=["cora"])
@@ -178,7 +231,7 @@ def partition_the_network(story):
 def let_a_clock_go_wrong(story):
     cora = story.parties["cora"]
     # Containers share the kernel's clock, so a library shifts it, which can't be loaded into the packages' static binary.
-    binary = story.options.binary or story.options.previous
+    binary = story.options.binary or story.options.dynamic
     cora.host.receive(binary, "/usr/share/story")
     library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
     offset = cora.host.path("/etc/faketimerc")
@@ -252,7 +305,7 @@ def overload_the_links(story):
     acme.host.run("systemctl stop 'bulk-*'")
     for host in hosts:
         run("tc", "-netns", host.name, *"qdisc delete dev eth0 root".split())
-    story.propose("acme", "client rights app --max-rate 1000000")
+    story.propose("acme", "client rights acme-app --max-rate 1000000")
 
 
 @covers("Flood")
@@ -267,8 +320,7 @@ def meet_a_flood(story):
 
 @covers("Refused client")
 def forget_to_copy_new_keys(story):
-    after_a_theft = {"--dir next": "--dir next --overlap 10s"}
-    story.guide("keys.md", after_a_theft).follow("First client", forgetting="scp")
+    rotate_and_forget_to_copy(story, "acme", overlap="10s")
     story.runbook().follow("Refused client")
 
 
@@ -334,36 +386,30 @@ def forget_to_mount_a_volume(story):
     dune = story.parties["dune"]
     with volume(story, dune):
         dune.host.run("systemctl stop quorate && umount /var/lib/quorate && systemctl start quorate")
+        expect_alert(dune.monitor, "QuorateReplicaDown critical")
         story.runbook({"DEVICE": f"--bind {VOLUME}/data"}).follow("If the volume just isn't mounted")
+        if evaluate(dune.monitor, "quorate_is_impersonated == 1 or quorate_change_in_progress == 1"):
+            raise TutorialError("the replica has asked for a new key from the empty directory")
 
 
-@covers("Lost or restored disk", "QuorateReplicaNotReady critical", blaming=["acme", "cora"])
-def forget_to_mount_two_volumes(story):
-    # The other two may have lost a disk in an earlier chapter, which would double their wait for a key.
-    careless = [story.parties["acme"], story.parties["cora"]]
-    # Unlike the alerts, the ten minutes for which a replica waits for its second new key can only be shortened by a proposal.
-    story.propose("acme", "config set recovery_spacing=1m")
-    with volume(story, *careless):
-        for party in careless:
-            party.host.run("systemctl stop quorate && umount /var/lib/quorate")
-        for party in careless:
-            party.host.run("systemctl start quorate")
-        for party in careless:
-            expect_alert(party.monitor, "QuorateReplicaNotReady critical")
-        guides = [story.runbook({"DEVICE": f"--bind {VOLUME}/data"}, bolt=party) for party in careless]
-        guides[0].follow("If several volumes aren't mounted")
-        guides[1].follow("If several volumes aren't mounted", forgetting="quorate status")
+@covers("Lost or restored disk", blaming=["bolt", "dune"])
+def lose_a_disk_beside_a_stopped_replica(story):
+    """The repairs that need a quorum must say that you have to wait. An operator who goes on anyway loses nothing."""
+    bolt = story.parties["bolt"]
+    dune = story.parties["dune"]
+    bolt.host.run("systemctl stop quorate")
+    dune.host.run("systemctl kill --signal KILL quorate && systemctl stop quorate && rm -r /var/lib/quorate/*")
+    if "UNAVAILABLE" not in dune.host.run("quorate status 2>&1 || true"):
+        raise TutorialError("the first check of the repair does not warn the operator")
+    sections = {"runbooks.md": "## Lost or restored disk", "replace-machine.md": "### 1.", "keys.md": "## The replica's TLS key"}
+    for page, heading in sections.items():
+        section = (ROOT / "docs/guides" / page).read_text().partition(heading)[2].partition("\n#")[0]
+        if "you have to wait" not in " ".join(section.split()):
+            raise TutorialError(f"{page} does not say below '{heading}' that the operator has to wait")
 
-        def without_key():
-            return [party for party in careless if evaluate(party.monitor, "quorate_is_impersonated > quorate_is_voting")]
-
-        wait_until("a replica has lost its key", lambda: not without_key())
-        for party in without_key():
-            story.runbook(bolt=party).follow("When all volumes are back")
-        for party in careless:
-            party.host.run("rm -rf /var/lib/interim-replica.*")
-        story.check()
-    story.propose("acme", "config set recovery_spacing=10m")
+    story.runbook(bolt=dune).follow("Lost or restored disk", forgetting="quorate status")
+    bolt.host.run("systemctl start quorate")
+    story.wait_until_healthy()
 
 
 @covers("Backup behind", "QuorateBackupBehind warning", blaming=PARTIES)
@@ -387,6 +433,35 @@ def let_a_ledger_fall_behind(story):
         cora.host.run("systemctl start quorate-ledger")
         expect_alert(cora.monitor, "QuorateBackupBehind warning", "quorate-ledger")
         story.runbook().follow("Backup behind")
+        if not story.unlucky_party:
+            outgrow_the_disk_of_a_ledger(story, cora)
+
+
+def outgrow_the_disk_of_a_ledger(story, party):
+    # With a short history, the state with which a new ledger begins is much smaller than the old ledger.
+    story.propose("acme", "config set history_bytes=4MiB")
+    story.wait_until_healthy()
+    for _ in range(3):
+        write_values(story, "acme/large", count=8, kilobytes=1000)
+        reach_checkpoint(story)
+    directory = "/var/lib/quorate-ledger"
+    party.host.run(f"systemctl stop quorate-ledger && mount -t tmpfs -o size=48M tmpfs {directory} && systemctl start quorate-ledger")
+
+    def fill():
+        write_values(story, "acme/large", count=4, kilobytes=1000)
+        reach_checkpoint(story)
+        return party.host.run("systemctl show -P SubState quorate-ledger") == "running\n" and "the follower still runs"
+
+    wait_until("the disk is full", fill)
+    expect_alert(party.monitor, "QuorateBackupBehind warning", "quorate-ledger")
+    story.runbook({"accept a gap": "No space left"}).follow("Backup behind")
+    party.host.run(f"""
+        systemctl stop quorate-ledger
+        cp -a {directory}/ledger newer && umount {directory}
+        rm -r {directory}/ledger && mv newer {directory}/ledger
+        systemctl start quorate-ledger
+    """)
+    story.propose("acme", "config set history_bytes=512MiB")
 
 
 @covers("Diverged replica", "QuorateDivergedReplica critical", blaming=["cora"])
@@ -449,10 +524,11 @@ def clone_a_replica(story):
 def lose_two_addresses(story):
     cora = story.parties["cora"]
     dune = story.parties["dune"]
-    for party, address in [(cora, "10.0.0.102"), (dune, "10.0.0.103")]:
-        # The old address still serves SSH and the metrics, but no longer the replica.
-        party.host.ip("address", "add", f"{address}/24", "dev", "eth0")
-        party.host.run(f"""sed -i -e '/^listen =/d' -e '1i listen = "{address}:7100"' {CONFIG} && systemctl restart quorate""")
+    moved = {"cora": "10.0.0.102", "dune": "10.0.0.103"}
+    for party in (cora, dune):
+        party.host.ip("address", "flush", "dev", "eth0")
+        party.host.address = moved[party.name]
+        party.host.ip("address", "add", f"{party.host.address}/24", "dev", "eth0")
     expect_alert(story.parties["acme"].monitor, "QuorateReplicaNotReady critical")
 
     ids = {}
@@ -461,15 +537,20 @@ def lose_two_addresses(story):
         ids[f"move {number}"] = f"move {party.replica}"
     # acme takes this step twice, as if it had mistyped an address.
     for party in [story.parties["acme"], *story.parties.values()]:
-        story.runbook(ids, acme=party).follow("Tell the processes")
-    # The application must work again before any party has approved anything.
+        story.runbook(ids, {"acme.example": party.host.address}, acme=party).follow("Tell the processes")
+    # The application must work again before any party has approved anything, or has thought of its metrics.
     story.wait_until_healthy()
+    story.load.check()
+    for party in (cora, dune):
+        story.runbook({"10.0.0.102": party.host.address}, cora=party).follow("Move the metrics")
     expect_no_alert(story.parties["acme"].monitor)
     story.runbook(ids).follow("Make the change permanent")
     for party in story.parties.values():
-        story.runbook(ids, acme=party).follow("Remove the tables")
-    for party in (cora, dune):
-        party.host.run(f"sed -i '/^listen =/d' {CONFIG}")
+        story.runbook(ids, {"acme.example": party.host.address}, acme=party).follow("Remove the tables")
+
+    # The later chapters use the hosts' names again.
+    for name, address in moved.items():
+        story.network.rename(name, address)
 
 
 @covers(blaming=["cora"])
@@ -479,7 +560,6 @@ def move_a_replica(story):
     story.guide("members.md", {"move 2": f"move {cora.replica}"}).follow("Move a replica")
     story.network.destroy("cora")
     cora.host = new_host
-    story.monitor(cora)
 
 
 @covers("Stolen admin key", blaming=["dune", "echo", "delta"])
@@ -491,7 +571,7 @@ def lose_an_admin_key_to_a_thief(story):
     story.as_admin(name, f"quorate put {name}/signers alice")
     story.as_admin(name, f"""
         quorate client rotate {name} --dir ~/loot --overlap 10s --admin-key keys/admin.key
-        export QUORATE_CONFIG=~/loot/config/{name}.toml
+        export QUORATE_CONFIG=~/loot/config/client.toml
         quorate put {name}/signers mallory
         quorate put {name}/payout 'to mallory'
     """)
@@ -504,12 +584,25 @@ def lose_an_admin_key_to_a_thief(story):
     stored = story.as_admin("bolt", f"quorate get --prefix {name}/")
     if "mallory" in stored or "alice" not in stored:
         raise TutorialError(f"the thief's changes remain: {stored}")
-    story.as_admin(name, f"! quorate put {name}/signers mallory --config ~/loot/config/{name}.toml --timeout 3s")
+    story.as_admin(name, f"! quorate put {name}/signers mallory --config ~/loot/config/client.toml --timeout 3s")
 
+
+REPAIRS = [
+    forget_to_copy_new_keys,
+    crash_again_and_again,
+    cut_off_a_replica,
+    let_a_clock_go_wrong,
+    fill_a_disk,
+    damage_some_files,
+    forget_to_mount_a_volume,
+    upgrade_one_replica_to_a_faulty_release,
+    let_a_ledger_fall_behind,
+]
 
 # These chapters need the four founding parties, with their first hosts.
 WITH_THE_FOUNDERS = [
     forget_to_copy_new_keys,
+    run_out_of_spare_replicas,
     crash_again_and_again,
     cut_off_a_replica,
     partition_the_network,
@@ -521,10 +614,11 @@ WITH_THE_FOUNDERS = [
     fill_a_disk,
     damage_some_files,
     forget_to_mount_a_volume,
-    forget_to_mount_two_volumes,
+    lose_a_disk_beside_a_stopped_replica,
     upgrade_one_replica_to_a_faulty_release,
     upgrade_two_replicas_to_a_faulty_release,
     let_a_ledger_fall_behind,
+    *map(beside_a_stopped_replica, REPAIRS),
     clone_a_replica,
     lose_two_addresses,
     move_a_replica,

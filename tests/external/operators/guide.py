@@ -42,8 +42,8 @@ class Command:
     flags: tuple
 
 
-def read_commands(page):
-    source = (ROOT / "docs/guides" / page).read_text()
+def read_commands(page, checkout=ROOT):
+    source = (checkout / "docs/guides" / page).read_text()
     chapter = section = None
     for piece in PIECE.finditer(source):
         if piece["heading"]:
@@ -82,14 +82,16 @@ class Guide:
 
     followed = set()
 
-    def __init__(self, page, words, open_shell, on_output):
+    def __init__(self, page, words, open_shell, on_output, checkout=ROOT):
         self.page = page
-        self.commands = list(read_commands(page))
+        self.commands = list(read_commands(page, checkout))
         self.words = words
         self.open_shell = open_shell
         self.on_output = on_output
         self.shells = {}
         self.output = ""
+        # With a second fault, the status shows more than the page does, until the first fault is repaired.
+        self.has_second_fault = False
 
     @classmethod
     def commands_not_followed(cls, except_pages):
@@ -111,7 +113,7 @@ class Guide:
                 if by_hand and command is start_of_last_block:
                     by_hand()
                 if not (forgetting and command.text.startswith(forgetting)):
-                    self.run(command)
+                    self.run(command, is_before_repair=command.block != commands[-1].block)
         return self
 
     def printed(self, pattern):
@@ -129,7 +131,7 @@ class Guide:
         replacement = self.words[word]
         return replacement() if callable(replacement) else replacement
 
-    def run(self, command):
+    def run(self, command, is_before_repair):
         prompt = self.adapt(command.prompt)
         if prompt not in self.shells:
             self.shells[prompt] = self.open_shell(prompt)
@@ -145,7 +147,7 @@ class Guide:
         while True:
             failures, has_failed, output = shell.run(step.commands)
             problem = judge(step, failures, has_failed, generalise(output))
-            if not problem:
+            if not problem or (self.has_second_fault and is_before_repair and command.text == "quorate status\n"):
                 break
             if "repeat" not in command.flags or time.monotonic() > deadline:
                 raise TutorialError(f"{self.page}, at the prompt {prompt}, {problem}")

@@ -6,6 +6,7 @@ admin keys are on one further host, where each party has a user who can log in t
 
 import os
 import pty
+import re
 import shutil
 import subprocess
 import tempfile
@@ -96,6 +97,11 @@ class Network:
     def start(self, name):
         self.hosts[name] = Host(self, name)
         return self.hosts[name]
+
+    def rename(self, name, address):
+        """Lets the name of a host lead to another address, on the running hosts and on later ones."""
+        for file in [self.image / "etc/hosts", *(host.path("/etc/hosts") for host in self.hosts.values())]:
+            file.write_text(re.sub(rf"^\S+(?= {name}\.example$)", address, file.read_text(), flags=re.M))
 
     def destroy(self, name):
         """The host vanishes with all its files, and does not even close its connections."""

@@ -20,8 +20,8 @@ def encode(text):
 
 
 class Load:
-    def __init__(self, host):
-        self.socket = str(host.path("/run/quorate-gateway/gateway.sock"))
+    def __init__(self, host, path):
+        self.socket = str(host.path(path))
         self.acknowledged = []
         threading.Thread(target=self.keep_writing, daemon=True).start()
 

@@ -6,7 +6,8 @@
 #        tests/external/operators/run.sh --install                             only installs the tools
 #
 # By default, the packages get the whole story, and a binary the part that CI runs. The chapter `all` stands for the whole
-# story, and a wrong name lists the others. Each of them can run alone.
+# story, and a wrong name lists the others. Each of them can run alone. The chapter `upgrade` is a story of its own,
+# in which the previous release founds the cluster, and it needs the packages.
 # With --hold, the hosts keep running after the story has ended or failed, so that you can look around.
 # story.py tells the story, and guide.py explains how a page marks its commands.
 set -euo pipefail
@@ -21,10 +22,12 @@ if [[ -z ${QUORATE_IS_ISOLATED:-} ]]; then
         podman:podman runc:runc /usr/lib/podman/netavark:netavark ip:iproute2 systemd-analyze:systemd \
         curl:curl jq:jq etcdctl:etcd-client faketime:faketime
     unpack_from_debian prometheus promtool
+    unpack_from_debian prometheus-alertmanager amtool
     [[ ${1:-} != --install ]] || exit 0
     if [[ " $* " != *" --binary "* ]]; then
         [[ -e $target/packages/SHA256SUMS ]] || { echo "no packages: run 'cargo xtask dist' first" >&2; exit 1; }
-        set -- --packages "$target/packages" --previous "$(tests/external/previous-release.sh)" "$@"
+        cargo build --quiet --locked --package quorate
+        set -- --packages "$target/packages" --dynamic "$target/debug/quorate" --previous "$(tests/external/previous-release.sh)" "$@"
     fi
     QUORATE_IS_ISOLATED=1 exec unshare --net --mount tests/external/operators/run.sh "$@"
 fi
@@ -34,4 +37,4 @@ fi
 # The story prints the logs of its services by itself.
 show_logs() { true; }
 PYTHONPATH=tests/external python3 -B -u tests/external/operators/story.py \
-    --directory "$directory" --prometheus "$target/tools/packaging/prometheus" "$@"
+    --directory "$directory" --tools "$target/tools/packaging" "$@"

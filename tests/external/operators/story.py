@@ -17,8 +17,10 @@ from pathlib import Path
 
 import alerts
 import drills
-from alerts import accelerate, add_prometheus, expect_alert, expect_no_alert, fired_within
+import upgrade
+from alerts import Pager, accelerate, add_prometheus, expect_alert, expect_no_alert, fired_within
 from coverage_of_runbooks import covers, require_coverage
+from effort import require_little_effort
 from guide import Guide
 from hosts import ADDRESSES, PARTIES, Host, Network, run, wait_until, write
 from load import Load
@@ -54,9 +56,12 @@ class Story:
         self.last_proposal = None
         self.contract = None
         self.is_long = bool(options.chapters)
+        self.is_upgrade = options.chapters == ["upgrade"]
+        self.unlucky_party = None
         self.backed_up_batches = {}
         self.highest_replica_id = 3
         self.prepare_image()
+        Pager.start()
         # Hosts boot in the background, so that the story seldom has to wait for one.
         self.background = ThreadPoolExecutor(3)
         self.booting = {}
@@ -67,13 +72,13 @@ class Story:
 
     def prepare_image(self):
         image = self.network.image
-        add_prometheus(self.options.prometheus, image)
+        add_prometheus(self.options.tools, image)
         shutil.copy(shutil.which("etcdctl"), image / "usr/bin")
         (image / "usr/share/story").mkdir(parents=True)
         if self.options.binary:
             shutil.copy(self.options.binary, image / "usr/bin/quorate")
             (image / "usr/share/story/quorate-dev").symlink_to("/usr/bin/quorate")
-            shutil.copytree(ROOT / "config/prometheus", image / "usr/share/quorate/prometheus")
+            write(image / "usr/share/quorate/prometheus/alerts.yml", (ROOT / "config/prometheus/alerts.yml").read_text())
             shutil.copytree(ROOT / "config/systemd", image / "usr/lib/systemd/system", dirs_exist_ok=True)
             (image / "usr/lib/systemd/system/sysusers.conf").rename(image / "usr/lib/sysusers.d/quorate.conf")
         else:
@@ -84,14 +89,9 @@ class Story:
         shutil.copy(package, shelf / "quorate_new.deb")
         tarball = next(self.options.packages.glob("quorate-dev-*-linux-*.tar.gz"))
         run("tar", "-xf", tarball, "-C", shelf, "--wildcards", "--transform=s|.*|quorate-dev|", "*/bin/quorate")
-
-        # The package of the previous release is the current one, with that release's binary and units.
-        tree = self.options.directory / "previous"
-        run("dpkg-deb", "--raw-extract", package, tree)
-        run("strip", "-o", tree / "usr/bin/quorate", self.options.previous)
-        for unit in (self.options.previous.parents[2] / "config/systemd").glob("*.service"):
-            shutil.copy(unit, tree / "usr/lib/systemd/system")
-        run("dpkg-deb", "-Znone", "--build", tree, shelf / "quorate_previous.deb")
+        if self.is_upgrade:
+            tree = self.options.directory / "previous"
+            upgrade.build_previous_package(package, self.options.previous, tree, shelf / "quorate_previous.deb")
 
     def boot(self, *names):
         for name in names:
@@ -103,6 +103,8 @@ class Story:
         host = self.booting[name].result()
         if self.options.binary:
             host.run("systemd-sysusers && mkdir /etc/quorate")
+        elif self.is_upgrade and name != "admin":
+            host.run("dpkg --install /usr/share/story/quorate_previous.deb")
         else:
             self.guide("install.md", {"acme#": f"{name}#"}).follow("Debian package")
         accelerate(host)
@@ -135,6 +137,9 @@ class Story:
     def admin_file(self, party, name):
         return self.admin_machine.path(f"/home/{party}/quorate/{name}")
 
+    def party_file(self, party):
+        return self.admin_machine.path(f"/home/{party}/{party}.party")
+
     def send_file(self, name, sender, receiver):
         self.admin_machine.receive(self.admin_file(sender, name), f"/home/{receiver}/quorate", receiver)
 
@@ -158,7 +163,7 @@ class Story:
         numbers = {f"{PARTIES.index(role)} ({role})": f"{party.replica} ({party.name})" for role, party in roles.items()}
         guide = self.guide("runbooks.md", numbers, *words, **roles)
         guide.open_shell = self.open_shell_for_runbook
-        return guide
+        return drills.with_a_stopped_replica(self, guide) if self.unlucky_party else guide
 
     def open_shell_for_runbook(self, prompt):
         shell = self.open_shell(prompt)
@@ -174,6 +179,8 @@ class Story:
     def on_output(self, prompt, command, output):
         with open(self.options.directory / "transcript", "a") as transcript:
             transcript.write(f"{prompt} {command}{output}")
+        if command.startswith("quorate config prometheus"):
+            accelerate(self.network.hosts[prompt.removesuffix("#")], "/etc/prometheus")
         if not self.is_approving and (proposal := OPEN_PROPOSAL.search(output)):
             self.approve(proposal[1])
 
@@ -189,8 +196,8 @@ class Story:
 
     # Procedures that several chapters need.
 
-    def create_party_file(self, party):
-        founding = self.guide("founding.md", acme=party).follow("Create your admin key")
+    def create_party_file(self, party, words=()):
+        founding = self.guide("founding.md", words, acme=party).follow("Create your admin key")
         founding.words["FINGERPRINT"] = founding.printed(r"^Fingerprint: (\w+)")
         return founding.follow("Create your party file")
 
@@ -198,32 +205,29 @@ class Story:
         guides = [self.create_party_file(party) for party in self.parties.values()]
         for sender in self.parties:
             for receiver in self.parties.keys() - {sender}:
-                self.send_file(f"{sender}.party", sender, receiver)
+                self.admin_machine.receive(self.party_file(sender), f"/home/{receiver}", receiver)
         return guides
 
     def start_replicas(self, founding_guides):
         for guide in founding_guides:
-            guide.follow("Start the replica", "Copy the first client to the admin machine")
+            guide.follow("Start the replica", "Copy your clients to the admin machine")
         for guide in founding_guides:
             guide.follow("Check the cluster")
 
-    def back_up(self, party):
-        guide = self.guide("backup.md", acme=party).follow("Create keys for the backups")
-        if f" {party.name}-backup " in self.as_admin(party.name, "quorate client list"):
-            self.guide("keys.md", acme=party).follow("The client for backups")
-        else:
-            guide.follow("Propose the client")
-        guide.words["CLIENT_ID"] = lambda: guide.printed(rf"^ *(\d+) +{party.name}-backup ")
-        guide.follow("Start the services")
+    def back_up(self, party, words=()):
+        self.guide("backup.md", words, acme=party).follow("Equip the monitoring machine", "Start the services", "Verify the copies")
 
     def monitor(self, party):
-        guide = self.guide("monitoring.md", acme=party).follow("Publish the metrics", "Install the alerts")
-        if party.name != "acme":
-            party.monitor.run("sed -i '/job_name: quorate-gateway/,+2d' /etc/prometheus/prometheus.yml")
-        guide.follow("Start Prometheus")
+        guide = self.guide("monitoring.md", {"PAGER_URL": Pager.webhook(party.name)}, acme=party)
+        # The guide counts the services of a host that has no gateway yet.
+        guide.words["sum(up)"] = 'sum(up{job!="quorate-gateway"})' if self.load else "sum(up)"
+        guide.follow("Write the configuration", "Start the health check and Prometheus", "Test the pager")
+        Pager.expect(party.name, "QuorateTest")
 
-    def copy_backups(self, party):
-        self.guide("backup.md", acme=party).follow("Copy the backups to another machine")
+    def for_all_parties(self, procedure):
+        """Prometheus waits five seconds before its first scrape, so the parties work at the same time."""
+        with ThreadPoolExecutor(len(self.parties)) as operators:
+            list(operators.map(procedure, self.parties.values()))
 
     def replace_tls_key(self, party):
         replica = self.unused_replica_id()
@@ -247,38 +251,35 @@ class Story:
         }
         party.host = self.start_host_of(party.name, f"{party.name}-2")
         party.replica = replica
-        self.guide("replace-machine.md", ids, words, dune=party).follow(
+        self.guide("replace-machine.md", ids, {ADDRESSES["dune-2"]: party.host.address}, words, dune=party).follow(
             "Check the cluster",
-            "Give your first client new keys",
+            "Give your clients new keys",
             "Prepare the new host",
             "Propose the replacement",
             "Start the new replica",
+            "Monitor the new host",
         )
-        self.back_up(party)
-        self.monitor(party)
 
     def replace_party(self, old, name, words=()):
         """Follows the guide until the new party's replica runs. Returns the guide, and that party."""
         self.parties.pop(old.name)
         new = self.create_party(name, self.unused_replica_id())
-        founding = self.create_party_file(new)
-        self.send_file(f"{name}.party", name, "acme")
+        founding = self.create_party_file(new, {"--admin-public-key": "--first-client-only --admin-public-key"})
+        self.admin_machine.receive(self.party_file(name), "/home/acme/quorate", "acme")
         own_words = {"acme/12": lambda: self.last_proposal, "--replica 6": f"--replica {new.replica}"}
-        # Clients are numbered in the order of their admission, and the list includes the revoked ones.
-        clients = json.loads(self.as_admin("acme", "quorate client list -o json"))["clients"]
-        own_words["--client-id 5"] = f"--client-id {len(clients)}"
         own_words["echo.party"] = f"{name}.party --replica {new.replica}"
         guide = self.guide("members.md", own_words, words, dune=old, echo=new)
 
         # The new party has no say in its own admission, because it is the last one in the list.
         guide.follow("Propose the replacement")
-        new.host.receive(self.admin_file("acme", "config/cluster.toml"), "/etc/quorate")
+        new.host.receive(self.admin_file("acme", "config/cluster.toml"), "/root")
         guide.follow("Join the cluster")
-        self.start_replicas([founding])
+        founding.follow("Copy your clients to the admin machine", "Check the cluster")
 
         wait_until("the old replica has stopped", lambda: old.host.run("systemctl show -P SubState quorate") != "dead\n")
         self.parties[old.name] = old
         self.remove_party(old.name)
+        guide.follow("Add the new party's clients")
         self.back_up(new)
         self.monitor(new)
         return guide, new
@@ -303,24 +304,20 @@ class Story:
         self.load.check()
         for party in self.parties.values():
             expect_no_alert(party.monitor)
-        if self.is_long:
-            # This stands for the cron job of each party.
+        if self.is_long and not self.is_upgrade:
             for party in self.parties.values():
-                self.copy_backups(party)
-                self.require_whole_backup(party.name, "quorate")
+                self.require_whole_backup(party)
 
-    def require_whole_backup(self, party, directory):
-        """The founders' first ledgers must keep every batch that has ever been copied, from the very first one."""
-        if party not in PARTIES[:4]:
+    def require_whole_backup(self, party, files="/var/lib", config="/etc/quorate/config/backup.toml"):
+        """The founders' second copies must keep every batch, from the very first one, whatever happens to their hosts."""
+        if party.name not in PARTIES[:4]:
             return
-        verify = "quorate ledger verify $ledger --require-from 1 --config config/client.toml -o json || true"
-        script = f"cd {directory}\nfor ledger in $(find backup -name 00000000.ledger -printf '%h/.\\n'); do {verify}; done"
-        reports = self.admin_machine.run(f"({script}) | jq --slurp .", user=party)
-        reached = max((drills.last_batch(report) for report in json.loads(reports)), default=0)
-        cluster = self.admin_machine.run(f"grep ^cluster_id {directory}/config/client.toml", user=party)
-        if reached < self.backed_up_batches.get((party, cluster), 1):
-            raise TutorialError(f"the backup of {party} has lost history, and now reaches batch {reached}:\n{reports}")
-        self.backed_up_batches[party, cluster] = reached
+        report = party.monitor.run(f"quorate ledger verify {files}/quorate-ledger/ledger --require-from 1 --config {config} -o json")
+        reached = json.loads(report)["proven"]["seq"]
+        cluster = party.monitor.run(f"grep ^cluster_id {config}")
+        if reached < self.backed_up_batches.get((party.name, cluster), 1):
+            raise TutorialError(f"the backup of {party.name} has lost history, and now reaches batch {reached}:\n{report}")
+        self.backed_up_batches[party.name, cluster] = reached
 
     def require_fair_alerts(self, chapter, seconds):
         """The chapter's alerts must all have fired, and none may have blamed another party than the culprit."""
@@ -342,26 +339,21 @@ class Story:
         require_one_cluster([guide.follow("Build the cluster file") for guide in guides])
         self.start_replicas(guides)
 
-    def connect_an_application(self):
-        self.guide("gateway.md").follow(
-            "Create the client's keys",
-            "Propose the client",
-            "Write the client's configuration",
-            "Start the gateway",
-            "Point the application at the gateway",
-        )
-        self.load = Load(self.parties["acme"].host)
-
     def back_up_and_monitor(self):
-        for party in self.parties.values():
-            self.back_up(party)
-        # Prometheus waits five seconds before its first scrape, so the parties start theirs at the same time.
-        with ThreadPoolExecutor(len(self.parties)) as operators:
-            list(operators.map(self.monitor, self.parties.values()))
-        self.guide("backup.md").follow("Copy the backups to another machine", "Verify the copies")
-        guide = self.guide("monitoring.md")
-        guide.words["CLIENT_ID"] = lambda: guide.printed(r"^ *(\d+) +acme-monitor ")
-        guide.follow("Create a client for the check", "Check the cluster from a client")
+        self.for_all_parties(self.back_up)
+        self.for_all_parties(self.monitor)
+
+    def connect_two_applications(self):
+        host = self.parties["acme"].host
+        host.run("useradd shop && useradd billing")
+        self.guide("gateway.md", {"USER": "shop"}).follow("Your first application")
+        self.load = Load(host, drills.SOCKET)
+        self.guide("gateway.md", {"USER": "billing"}).follow("Propose the client", "Start its gateway")
+
+        ask = f"curl --fail --silent --unix-socket {drills.SOCKET} localhost/version"
+        host.run(f"runuser -u shop -- {ask}")
+        for stranger in ["billing", "gw-acme-billing", "quorate"]:
+            host.run(f"if runuser -u {stranger} -- {ask}; then exit 1; fi")
 
     def prepare_for_production(self):
         checks = ["Size the hosts", "Synchronise the clocks", "Protect the keys", "Check what each client may do"]
@@ -388,7 +380,7 @@ class Story:
         epoch = int(self.guide("keys.md").follow("Voting keys").printed(r"^epoch (\d+)"))
         if epoch != before + 1:
             raise TutorialError(f"a renewal should lead from epoch {before} to the next one, not to {epoch}")
-        for section in ["Admin key", "First client", "An application's client"]:
+        for section in ["Admin key", "Clients"]:
             self.guide("keys.md").follow(section)
         self.replace_tls_key(self.parties["cora"])
 
@@ -403,45 +395,15 @@ class Story:
         guide.follow("Install the new keys")
         self.as_admin("dune", "scp keys/client*.key root@dune.example:/etc/quorate/keys")
 
-    @covers(blaming=PARTIES)
-    def upgrade_from_the_previous_release(self):
-        # The guides describe this release, so the cluster was founded with it, and first has to roll back.
-        for party in self.parties.values():
-            self.wait_until_healthy()
-            self.guide("upgrade.md", acme=party).follow("Roll back")
-        self.load.check()
-
-        upgraded = []
-        for party in self.parties.values():
-            own_replica = {"verify 0": f"verify {party.replica}", "Replica 0": f"Replica {party.replica}"}
-            guide = self.guide("upgrade.md", own_replica, acme=party)
-            guide.follow("Before you begin", "Check that the cluster can spare your replica")
-            guide.words["FIRST"] = guide.printed(r"batch (\d+)")
-            for replica in upgraded:
-                guide.words["NUMBER"] = str(replica)
-                self.verify_upgrade(guide, "Check the replicas that were upgraded before yours")
-            guide.follow("Install the release")
-            accelerate(party.monitor)
-            party.monitor.run("systemctl reload prometheus")
-            self.verify_upgrade(guide, "Verify your replica")
-            upgraded.append(party.replica)
-        guide.follow("If the check is inconclusive")
-
-    def verify_upgrade(self, guide, section):
-        try:
-            guide.follow(section)
-        except TutorialError as error:
-            # Under load, a replica may fetch a state while it restarts, and the guide then has another check.
-            if "it is unknown whether" not in str(error):
-                raise
-            guide.follow("If the check is inconclusive")
-
     @covers("Gateway cannot serve", "QuorateGatewayCannotServe critical")
     def notice_a_refused_gateway(self):
-        after_a_theft = {"rotate app app.request": "rotate app app.request --overlap 0s"}
-        self.guide("keys.md", after_a_theft).follow("An application's client", forgetting="systemctl restart")
-        expect_alert(self.parties["acme"].monitor, "QuorateGatewayCannotServe critical", ":742")
-        self.runbook().follow("Gateway cannot serve")
+        drills.rotate_and_forget_to_copy(self, "acme-app", overlap="0s")
+        expect_alert(self.parties["acme"].monitor, "QuorateGatewayCannotServe critical", ":74")
+        # Either of the two gateways may have taken the first port.
+        port = self.parties["acme"].host.run(
+            "ss -Hltnp | grep pid=$(systemctl show -P MainPID quorate-gateway@acme-app), | grep -o ':74[0-9]'"
+        )
+        self.runbook({"10.0.0.1:742": f"10.0.0.1{port.strip()}"}).follow("Gateway cannot serve")
 
     @covers("Lost or restored disk", "QuorateReplicaDown critical", blaming=["bolt"])
     def recover_a_lost_disk(self):
@@ -515,8 +477,7 @@ class Story:
 
     def undo_a_deletion(self):
         host = self.parties["acme"].host
-        etcdctl = "etcdctl --endpoints unix:///run/quorate-gateway/gateway.sock --command-timeout 60s"
-        revision = int(host.run(f"{etcdctl} del --prefix acme/orders/ -w json | jq .header.revision"))
+        revision = int(host.run(f"{drills.ETCDCTL} del --prefix acme/orders/ -w json | jq .header.revision"))
         guide = self.guide("restore.md", {"8812": str(revision), "8811": str(revision - 1)})
         guide.words["LAST_GOOD_SEQ"] = lambda: str(int(guide.printed(rf"^(\d+)\*? +{revision} .*\(deleted\)")) - 1)
         guide.follow("Undo a mistake")
@@ -531,6 +492,7 @@ class Story:
         expect_alert(acme.monitor, "QuorateGatewayCannotServe critical")
         expect_alert(acme.monitor, "QuorateReplicaNotReady critical")
 
+        acme.host.run("systemctl disable --now quorate-gateway@acme-billing")
         guides = {party.name: self.guide("restore.md", acme=party) for party in (acme, bolt, cora)}
         old_id = guides["acme"].follow("Stop the old cluster").printed(r'cluster_id = "(\w+)"')
         guides["bolt"].follow("Stop the old cluster", "Save the surviving disks")
@@ -552,24 +514,21 @@ class Story:
         for guide in guides.values():
             guide.words["OLD_ID"] = old_id
             guide.follow("Build the new cluster")
-        guides["acme"].words["NEW_ID"] = require_one_cluster(guides.values())
+        require_one_cluster(guides.values())
 
         self.start_replicas(founding_guides)
-        for party in self.parties.values():
-            self.back_up(party)
-        for party in (acme, bolt, cora):
-            self.guide("monitoring.md", acme=party).follow("Publish the metrics")
-        self.monitor(fern)
-        guides["acme"].follow("Reconnect the applications")
         verdicts = {f"The {kind} is": f"According to a restored cluster, ... the {kind} is" for kind in ("snapshot", "ledger")}
-        self.guide("backup.md", verdicts).follow("Copy the backups to another machine", "Verify the copies")
+        self.for_all_parties(lambda party: self.back_up(party, verdicts))
+        self.for_all_parties(self.monitor)
+        guides["acme"].follow("Reconnect the applications")
+        self.guide("gateway.md", {"USER": "billing"}).follow("Start its gateway")
         for guide in guides.values():
             guide.follow("Clean up")
         if self.contract:
             self.require_contract(self.contract)
         if self.is_long:
             for party in (acme, bolt, cora):
-                self.require_whole_backup(party.name, "old-quorate")
+                self.require_whole_backup(party, "/var/lib/old-quorate", "/etc/old-quorate/config/backup.toml")
 
     def tell(self):
         start = time.monotonic()
@@ -578,7 +537,8 @@ class Story:
             print(f"{time.monotonic() - start:4.0f} s: {chapter.__name__}")
             chapter(self)
 
-        for chapter in [Story.found_the_cluster, Story.connect_an_application, Story.back_up_and_monitor]:
+        opening = [Story.found_the_cluster, Story.back_up_and_monitor, Story.connect_two_applications]
+        for chapter in [upgrade.set_up_with_the_previous_release] if self.is_upgrade else opening:
             read(chapter)
         self.check()
         for chapter in choose_chapters(self.options):
@@ -586,11 +546,11 @@ class Story:
             alerts.seen.clear()
             read(chapter)
             self.check()
-            if self.is_long:
+            if self.is_long and not self.is_upgrade:
                 self.require_fair_alerts(chapter, time.monotonic() - began)
         if self.options.chapters == ["all"]:
-            needing_packages = [] if self.options.packages else ["install.md", "upgrade.md"]
-            if missed := Guide.commands_not_followed(except_pages=needing_packages):
+            elsewhere = ["upgrade.md"] if self.options.packages else ["install.md", "upgrade.md"]
+            if missed := Guide.commands_not_followed(except_pages=elsewhere):
                 raise TutorialError(f"the story never runs {', '.join(f'{command.page}:{command.line}' for command in missed)}")
         writes = len(self.load.acknowledged)
         print(f"{time.monotonic() - start:4.0f} s: the guides work as shown, and all {writes} acknowledged writes have survived")
@@ -612,7 +572,6 @@ CHAPTERS = [
     Story.overlook_a_proposal,
     Story.renew_each_kind_of_key,
     Story.lose_a_first_client,
-    Story.upgrade_from_the_previous_release,
     Story.notice_a_refused_gateway,
     Story.recover_a_lost_disk,
     *drills.WITH_THE_FOUNDERS,
@@ -626,14 +585,15 @@ CHAPTERS = [
 
 
 def choose_chapters(options):
-    """The chapters after the cluster is set up, in the order of the story. Only the upgrade needs the packages."""
-    possible = [chapter for chapter in CHAPTERS if options.packages or chapter is not Story.upgrade_from_the_previous_release]
+    """The chapters after the cluster is set up, in the order of the story."""
+    if options.chapters == ["upgrade"] and options.packages:
+        return upgrade.CHAPTERS
     if not options.chapters:
-        return [chapter for chapter in possible if chapter.__module__ != drills.__name__]
-    names = [chapter.__name__ for chapter in possible]
+        return [chapter for chapter in CHAPTERS if chapter.__module__ != drills.__name__]
+    names = [chapter.__name__ for chapter in CHAPTERS]
     if unknown := set(options.chapters) - {"all", *names}:
         sys.exit(f"there is no chapter {', '.join(unknown)}; choose among these:\n" + "\n".join(["all", *names]))
-    return [chapter for chapter in possible if {"all", chapter.__name__} & set(options.chapters)]
+    return [chapter for chapter in CHAPTERS if {"all", chapter.__name__} & set(options.chapters)]
 
 
 def require_one_cluster(guides):
@@ -653,20 +613,21 @@ def take_over_replica(host, behaviour):
         install -d -o quorate -m 700 $loot $loot/keys $loot/config
         install -o quorate -m 600 /etc/quorate/keys/replica-tls.key $loot/keys
         install -o quorate /etc/quorate/config/replica.toml /var/lib/quorate-replica/cluster.toml $loot/config
-        systemd-run --unit intruder --uid quorate /usr/share/story/quorate-dev byzantine-node \\
-            --config $loot/config/replica.toml --behaviour {behaviour}
+        systemd-run --unit intruder --uid quorate --property EnvironmentFile=/etc/quorate/metrics.env \\
+            /usr/share/story/quorate-dev byzantine-node --config $loot/config/replica.toml --behaviour {behaviour}
     """)
 
 
 def main():
     parser = argparse.ArgumentParser()
-    for option in ["--directory", "--prometheus", "--binary", "--packages", "--previous"]:
+    for option in ["--directory", "--tools", "--binary", "--packages", "--dynamic", "--previous"]:
         parser.add_argument(option, type=lambda path: Path(path).resolve())
     parser.add_argument("--hold", action="store_true")
     parser.add_argument("--coverage", action="store_true")
     parser.add_argument("chapters", nargs="*")
     options = parser.parse_args()
     if options.coverage:
+        require_little_effort()
         return require_coverage(CHAPTERS)
     if options.packages and not options.chapters:
         options.chapters = ["all"]
