@@ -1,4 +1,4 @@
-# A trial cluster: four replicas, the etcd gateway and the console. See "Compose" in docs/guides/install.md.
+# A trial cluster: four replicas, the etcd gateway and the console. See "Compose" in docs/reference/packages.md.
 #
 #   docker compose up --detach
 #   docker compose logs console     # the console's URL, with its token

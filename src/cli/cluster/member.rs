@@ -15,7 +15,7 @@ use quorate_client::ConnectError;
 use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, init_replica};
 use quorate_core::name::Name;
-use quorate_core::types::ReplicaId;
+use quorate_core::types::{ReplicaId, Seq};
 use quorate_message::address::is_address;
 use quorate_message::{CommandRefusal, ReplicaRequest};
 use quorate_node::internal::{ReplicaConfig, permit_recovery};
@@ -217,6 +217,13 @@ fn verify(
     previous: &Path,
     ledger: &Path,
 ) -> Result<(), Failure> {
+    let own = std::env::current_exe().map_err(Failure::local)?;
+    if std::fs::read(&own).ok() == std::fs::read(previous).ok() {
+        return Err(Failure::usage(
+            "--previous is this very binary, so there is nothing to compare: take the previous \
+             one from its package, with 'dpkg-deb --extract'",
+        ));
+    }
     let timeout = globals.timeout().unwrap_or(VERIFY_TIMEOUT);
     let deadline = Instant::now() + timeout;
     let survey =
@@ -227,10 +234,12 @@ fn verify(
         }
         Ok(reach_checkpoint(client, &survey, replica, deadline).await?)
     })?;
-    let own = std::env::current_exe().map_err(Failure::local)?;
     let config = globals.client_config_path()?;
     let replay = Replay { ledger, config: &config, checkpoint, deadline };
     let first = replay.with(&own)?.max(replay.with(previous)?);
+    if first > Seq(1) {
+        note!("quorate: warning: the ledger says nothing about the batches before {first}");
+    }
 
     let version = status.version;
     let text = format!(

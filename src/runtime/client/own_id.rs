@@ -21,7 +21,7 @@ pub(crate) async fn find(endpoint: &Endpoint, timeout: Duration) -> Result<Clien
         }
     };
     let mut questions = JoinSet::from_iter(committee.replicas().map(|id| ask(id, Duration::ZERO)));
-    let mut named = Vec::new();
+    let mut named = BTreeMap::new();
     let mut failures = BTreeMap::new();
     let deadline = tokio::time::sleep(timeout);
     tokio::pin!(deadline);
@@ -33,8 +33,8 @@ pub(crate) async fn find(endpoint: &Endpoint, timeout: Duration) -> Result<Clien
         match joined.expect("a question does not panic") {
             (replica, Ok(own)) => {
                 failures.remove(&replica);
-                named.push(own);
-                let count = named.iter().filter(|other| **other == own).count();
+                named.insert(replica, own);
+                let count = named.values().filter(|other| **other == own).count();
                 if let Principal::Client(id) = own
                     && count >= committee.weak_quorum()
                 {
@@ -53,5 +53,10 @@ pub(crate) async fn find(endpoint: &Endpoint, timeout: Duration) -> Result<Clien
             return Err(ConnectError::NotListed);
         }
     }
-    Err(ConnectError::UnknownId(failures.values().map(|error| format!("\n{error}")).collect()))
+    let describe = |id| match failures.get(&id) {
+        Some(error) => format!("\n{error}"),
+        None => format!("\nreplica {id} has not answered"),
+    };
+    let silent = committee.replicas().filter(|id| !named.contains_key(id));
+    Err(ConnectError::UnknownId(silent.map(describe).collect()))
 }

@@ -21,7 +21,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// A party's own copy of its party file, in the directory of its configuration.
-const OWN_FILE: &str = "own.party";
+pub(super) const OWN_FILE: &str = "own.party";
 
 /// Why a step of founding fails.
 #[derive(Debug, thiserror::Error)]

@@ -117,6 +117,11 @@ pub enum InitError {
          is set by --base-port"
     )]
     Host(String),
+    /// The files of a new client would have a name with a fixed meaning.
+    #[error(
+        "the files of a client named {0} would be taken for other ones: put your party's name in front"
+    )]
+    ReservedName(Name),
     /// A new replica has the number of a first one.
     #[error(
         "the ID {0} was given to a founding replica, and cannot be used again, even to replace \

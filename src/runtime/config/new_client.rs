@@ -3,7 +3,9 @@
 //! They go into a directory that may already have the files of the party's other clients. The
 //! configuration names no ID, so it can be written before the cluster has admitted the client.
 
+use super::founding::OWN_FILE;
 use super::init::{create_key_directory, write_new};
+use super::party::PartyFile;
 use super::paths::{CONFIG, paths};
 use super::roles::{RESERVED_STEMS, stem};
 use super::{ClusterFile, InitError, keys, template};
@@ -36,13 +38,15 @@ impl NewClient {
         cluster: &ClusterFile,
         may_replace: bool,
     ) -> Result<NewClient, InitError> {
-        let stem = stem(name, owner);
+        // The files of the directory's own party, and of its replica, are not for anybody else.
+        let own_party = PartyFile::load(&directory.join(CONFIG).join(OWN_FILE)).ok();
+        let stem = stem(name, own_party.as_ref().map_or(owner, |file| file.founder().name()));
         let files = paths(directory, stem);
         let [config, key_paths @ ..] = &files;
-
-        // An application that is called `backup` must not take the place of the client for backups.
-        let is_own = stem != name.as_str() || !RESERVED_STEMS.contains(&stem);
-        let replaces = may_replace && is_own && config.exists();
+        if stem == name.as_str() && RESERVED_STEMS.contains(&stem) {
+            return Err(InitError::ReservedName(name.clone()));
+        }
+        let replaces = may_replace && config.exists();
         if let Some(existing) = files.iter().find(|path| !replaces && path.exists()) {
             return Err(InitError::Exists(existing.clone()));
         }
@@ -63,10 +67,11 @@ impl NewClient {
         };
         create_key_directory(directory)?;
         for (path, secret) in key_paths.iter().zip([&key, &tls_key]) {
-            let new = if replaces { path.with_extension("next") } else { path.clone() };
+            let mut new = path.clone();
             if replaces {
-                // An earlier attempt may have left its keys.
-                drop(fs::remove_file(&new));
+                // An earlier attempt may have left its keys, and the cluster may have installed them.
+                let mut names = (1..).map(|number| path.with_extension(format!("next{number}")));
+                new = names.find(|name| !name.exists()).expect("some number is free");
                 client.replacements.push((new.clone(), path.clone()));
             }
             keys::store(&new, secret)?;
@@ -83,9 +88,9 @@ impl NewClient {
         Ok(client)
     }
 
-    /// Whether the new keys wait beside old ones, in files that end in `.next`.
-    pub fn is_waiting(&self) -> bool {
-        !self.replacements.is_empty()
+    /// The new keys that wait beside old ones, each with the path of the key that it is to replace.
+    pub fn replacements(&self) -> &[(PathBuf, PathBuf)] {
+        &self.replacements
     }
 
     /// Puts the new keys in the place of any old ones. Call this once the cluster has them.

@@ -45,8 +45,8 @@ impl Role {
         vec![grant.parse().expect("a name is a valid prefix")]
     }
 
-    /// The entry of this client in a cluster file. It has the limits of the party's first client, so
-    /// that it offers no way around them.
+    /// The entry of this client in a cluster file. It has the same limits as the party's first
+    /// client.
     pub(super) fn entry(
         self,
         first: &ClientEntry,
@@ -65,8 +65,8 @@ impl Role {
 }
 
 /// The stems of the files that have a fixed meaning in a party's directory.
-pub(super) const RESERVED_STEMS: [&str; 6] =
-    ["admin", "backup", "client", "cluster", "monitor", "replica"];
+pub(super) const RESERVED_STEMS: [&str; 7] =
+    ["admin", "backup", "client", "cluster", "monitor", "rebuilt", "replica"];
 
 /// What the files of a client are named after. The systemd units rely on these names, so they don't
 /// depend on the party's name, except for those of applications.

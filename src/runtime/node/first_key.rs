@@ -42,7 +42,7 @@ impl FirstKey {
     }
 
     pub(super) fn is_recovery_permitted(&self) -> bool {
-        self.permit.exists()
+        self.permit.is_file()
     }
 
     /// Checks that the replica may start with this disk. If it has no keys, the file tells the

@@ -69,6 +69,9 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     .await;
     assert!(compare_releases(&cluster, 3, 4).contains("Upgrade no further replica"));
     compare_releases(&cluster, 9, 2);
+    let same =
+        format!("member verify 2 --ledger ledger --previous {}", env!("CARGO_BIN_EXE_quorate"));
+    assert!(old.expect(2, &same).contains("nothing to compare"));
 }
 
 /// While a replica of a busy cluster restarts, the others move on. It then fetches a state over

@@ -38,7 +38,10 @@ impl Hosts {
         hosts.run("vault", 2, "party sign ../mail/acme.party --admin-key keys/admin.key");
         let sign = "party sign ../mail/dune.party --admin-key keys/admin.key";
         let shown = hosts.run("vault", 2, sign);
-        assert!(shown.contains("rw:dune/"), "{shown}");
+        assert!(
+            shown.contains("rw:dune/") && shown.contains("dune-backup may read all"),
+            "{shown}"
+        );
         hosts.run("vault", 4, &format!("{sign} --fingerprint 00"));
         assert_eq!(hosts.read("mail/dune.party"), hosts.read("dune/dune.party"));
         hosts.run("vault", 0, &format!("{sign} --fingerprint {}", after(&shown, "Fingerprint: ")));
@@ -503,6 +506,10 @@ fn join_refuses_an_altered_own_entry_and_shows_all_other_changes() {
     }
     assert!(!shown.contains(&file.id().0.to_string()));
     assert!(join(7, text).contains("already joined another cluster"));
+
+    // The keys that a party creates for another one never take the place of its own.
+    hosts.run("acme", 0, "client new dune --owner dune --dir etc");
+    assert!(hosts.path("acme/etc/keys/dune.key").exists());
 }
 
 #[test]

@@ -26,6 +26,7 @@ fn client_without_an_id_believes_two_replicas_but_not_one() {
     until_found("replica 0 has started", || status_at(processes.admin(0)));
     let refusal = expect_exit(layout, 3, &format!("put key value {as_client} --timeout 2s"));
     assert!(refusal.contains("too few replicas have told this client its ID"), "{refusal}");
+    assert!(refusal.contains("replica 3"), "{refusal}");
 
     processes.start_each(&[1, 2]);
     expect_exit(layout, 0, &format!("put key value {as_client} --timeout 300s"));
@@ -56,9 +57,17 @@ fn rotation_replaces_the_keys_of_several_clients_in_place() {
     processes.expect(1, "client rotate one --dir own --admin-key keys/client-0.key");
     assert_eq!(keys(), before);
 
+    // The cluster may get the keys of a saved rotation at any time, so a later attempt keeps them.
+    let waiting = layout.directory.join("own/keys/one.next1");
+    let saved = processes.expect(0, &format!("client rotate one --save rotation {admin_key}"));
+    assert!(saved.contains("rename own/keys/one.next1 to own/keys/one.key"), "{saved}");
+    let saved_key = fs::read(&waiting).expect("a key");
+    expect_exit(layout, 7, "client new replica --dir own");
+
     processes.expect(0, &format!("client rotate one,two --overlap 0s {admin_key}"));
     for (name, (old, new)) in ["one", "two"].into_iter().zip(before.into_iter().zip(keys())) {
         assert_ne!(old, new);
+        assert_eq!(fs::read(&waiting).expect("a key"), saved_key);
         let put = format!("put key value --config own/config/{name}.toml --timeout 300s");
         until_found("the new keys work", || {
             run_in(&layout.directory, &put).status.success().then_some(())

@@ -150,10 +150,10 @@ fn propose_local_keys(
         .inspect_err(|error| keys.clean_up_after(error))?;
     for client in &keys.created {
         let name = &client.request.name;
-        if client.is_waiting() && report.applied().is_none() {
-            note!(
-                "Once this is executed, replace the keys of {name} with those that end in .next."
-            );
+        if !client.replacements().is_empty() && report.applied().is_none() {
+            for (new, old) in client.replacements() {
+                note!("Once this is executed, rename {} to {}.", new.display(), old.display());
+            }
         } else {
             client.install().map_err(Failure::local)?;
             note!("Wrote the keys of {name}, whose configuration is {}.", client.config.display());

@@ -11,6 +11,7 @@ use quorate_config::founding::{PartyOptions, new_party};
 use quorate_config::party::default_grants;
 use quorate_core::crypto::PublicKey;
 use quorate_core::name::Name;
+use quorate_message::describe;
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -123,7 +124,11 @@ impl Sign {
         let fingerprint = party.founder().fingerprint().to_string();
         let fields = party.founder().fields();
         let fields = fields.iter().map(|(name, value)| format!("  {name} = {value}\n"));
-        let shown = format!("{file}:\n{}Fingerprint: {fingerprint}", String::from_iter(fields));
+        let further = party.founder().further_clients()?.into_iter().map(|client| {
+            format!("  So the client {} {}\n", client.name, describe::rights(&client.rights()))
+        });
+        let lines = String::from_iter(fields.chain(further));
+        let shown = format!("{file}:\n{lines}Fingerprint: {fingerprint}");
         self.fingerprint.confirm(&shown, &fingerprint)?;
         let party = key.sign(|signer| party.signed_by_admin(signer))?.ok_or_else(other_key)?;
         files::replace(&self.file, party.to_text().as_bytes())?;

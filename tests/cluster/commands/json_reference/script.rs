@@ -15,7 +15,7 @@
 //! | `## TITLE`, `> TEXT`, `// COMMENT` | a heading, a remark on the page, a comment |
 //!
 //! `$NAME` is the latest printed field of that name. `$address0` and `$port0` are free, up to 5.
-//! `$quorate` is the binary, and the file `password` has one line.
+//! The file `password` has one line, and `previous` stands for the binary of another release.
 
 use super::shape::Shape;
 use crate::support::{Cluster, TEST_TIMEOUT, frequent_checkpoints, quorate, until_found};
@@ -24,6 +24,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 
@@ -118,10 +119,13 @@ impl Shell {
             variables.insert(format!("address{index}"), format!("127.0.0.1:{first}"));
             variables.insert(format!("port{index}"), second.to_string());
         }
-        variables.insert("quorate".to_owned(), env!("CARGO_BIN_EXE_quorate").to_owned());
         let cluster = Cluster::create_files(frequent_checkpoints());
         let password = cluster.layout.directory.join("password");
         std::fs::write(password, "correct horse\n").expect("a writable disk");
+        let previous = cluster.layout.directory.join("previous");
+        let script = format!("#!/bin/sh\nexec '{}' \"$@\"\n", env!("CARGO_BIN_EXE_quorate"));
+        std::fs::write(&previous, script).expect("a writable disk");
+        std::fs::set_permissions(previous, PermissionsExt::from_mode(0o755)).expect("our own file");
         Shell { cluster, config: "config/client-0.toml".to_owned(), variables, running: Vec::new() }
     }
 
