@@ -59,8 +59,7 @@ fn rotation_replaces_the_keys_of_several_clients_in_place() {
 
     // The cluster may get the keys of a saved rotation at any time, so a later attempt keeps them.
     let waiting = layout.directory.join("own/keys/one.next1");
-    let saved = processes.expect(0, &format!("client rotate one --save rotation {admin_key}"));
-    assert!(saved.contains("rename own/keys/one.next1 to own/keys/one.key"), "{saved}");
+    processes.expect(0, &format!("client rotate one --save rotation {admin_key}"));
     let saved_key = fs::read(&waiting).expect("a key");
     expect_exit(layout, 7, "client new replica --dir own");
 

@@ -68,6 +68,9 @@ def accelerate(host, directory="/usr/share/quorate/prometheus"):
         return f"{span[1]}{max(int(span[2]) * MILLISECONDS[span[3]] // SPEED, 1_000)}ms"
 
     for file in host.path(directory).glob("*.yml"):
+        # The guides of release 0.8 link the rules into the configuration's directory.
+        if file.is_symlink():
+            continue
         text = DURATION.sub(shorten, file.read_text())
         file.write_text(AGE_IN_SECONDS.sub(lambda age: f"{age[1]}{int(age[2]) / SPEED}", text))
 
