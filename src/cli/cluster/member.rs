@@ -292,7 +292,7 @@ in {epoch}.
 
 Next steps:
   Compare both ids with 'quorate config check config/cluster.toml' at the other parties.
-  Tell the administrators the fingerprint over another channel. With the file, one of them runs either:
+  Tell the administrators the fingerprint over another channel. With the file, your party runs either:
     quorate member add {file} --admin-key keys/admin.key
     quorate member replace OLD {file} --admin-key keys/admin.key
   When that is executed, start the replica here:

@@ -46,6 +46,6 @@ fn describe_published(cluster: &Path) -> String {
     let cluster = cluster.display();
     format!(
         "Wrote {cluster}. It contains no secrets.\n\n\
-         Next step, for each party on its own host:\n  {binary} party join {cluster} --dir /etc/quorate\n"
+         Next step, for each party on its own host, with the path of its copy:\n  {binary} party join {cluster} --dir /etc/quorate\n"
     )
 }

@@ -91,12 +91,14 @@ impl New {
         let mut text = format!("{written}\nNext steps:\n");
         if !party.is_complete() {
             text += "  On the machine with the admin key:\n";
-            text += &format!("    quorate party sign {file} --admin-key keys/admin.key\n");
+            text +=
+                &format!("    quorate party sign {file} --admin-key ~/quorate/keys/admin.key\n");
         }
         text += &format!(
             "  Send {file} to the other parties. With the files of all parties:
-    {binary} party assemble *.party --name CLUSTER --dir out
-    {binary} party join out/cluster.toml --dir {dir}
+    {binary} party assemble *.party --name CLUSTER --dir ~/quorate/config
+  Then, on this host, with a copy of the resulting file:
+    {binary} party join cluster.toml --dir {dir}
 "
         );
         if first_client_only {
