@@ -82,6 +82,7 @@ async fn run(node: NodeBuilder, until_stdin_closes: bool) -> Result<(), Failure>
     let mut stops = Stops::new()?;
     let mut stdin_closed = std::pin::pin!(stdin_closed(until_stdin_closes));
     let started = tokio::select! {
+        biased;
         started = node.start() => started,
         () = stops.next() => return Ok(()),
         () = &mut stdin_closed => return Ok(()),

@@ -108,8 +108,12 @@ pub(super) fn run(
         Err(error) => drop(started.send(Err(error))),
         Ok(AssembledNode { handle, host, replica, first_effects, result }) => {
             let service = Arc::clone(&host.service);
+            // A start that its caller has abandoned is no crash. And the file only serves an alert,
+            // so a full disk must not keep the replica down.
+            if started.send(Ok(handle)).is_ok() {
+                drop(std::fs::write(&host.running_file, ""));
+            }
             let running = runtime.spawn(host.run(replica, first_effects));
-            drop(started.send(Ok(handle)));
             let ended = runtime.block_on(running);
             drop(result.send(ended.unwrap_or_else(|_| Err(NodeError::of_panic(&*service)))));
         }
@@ -248,12 +252,9 @@ async fn assemble(
     let evidence = incidents.evidence(&replica);
     let mut monitor = Monitor::new(Arc::clone(&metrics));
     let running_file = config.data.join("running");
-    if running_file.exists() {
+    if std::fs::remove_file(&running_file).is_ok() {
         metrics.start_after_crash_time_seconds.set(metrics.start_time_seconds.get());
     }
-
-    // This file only serves an alert, so a full disk must not keep the replica down.
-    drop(std::fs::write(&running_file, ""));
     let peers = Arc::new(PeerConnections::default());
     let shared_keys = Default::default();
     let sources = StatusSources {
