@@ -241,7 +241,10 @@ fn verify(
         note!("quorate: warning: the ledger says nothing about the batches before {first}");
     }
 
-    let version = status.version;
+    let version = match status.service_version {
+        Some(own) => format!("{own} with Quorate {}", status.version),
+        None => status.version,
+    };
     let text = format!(
         "Replica {replica} (release {}) has reached checkpoint {checkpoint}.\n\
          Both releases compute the signed results of the batches {first} to {checkpoint}.\n",

@@ -27,10 +27,14 @@ pub struct ServeArgs {
     /// Also stop when standard input closes, e.g. because the parent process exited
     #[arg(long)]
     until_stdin_closes: bool,
-    /// Show recent states at the admin address, for the verdict of 'quorate dev'
+    /// Show recent states at the admin address, and take the orders of 'quorate dev' there
     #[cfg(feature = "testing")]
     #[arg(long, hide = true)]
     witness: bool,
+    /// With --witness: an earlier process of this replica was byzantine
+    #[cfg(feature = "testing")]
+    #[arg(long, hide = true)]
+    has_lied: bool,
 }
 
 impl ServeArgs {
@@ -48,12 +52,12 @@ impl ServeArgs {
         }
         // The name server may start later than this host.
         let exit = if config.awaits_name() { Exit::Temporary } else { Exit::Local };
-        let node = NodeBuilder::from_config(config).map_err(|error| Failure::new(exit, error))?;
+        let node =
+            NodeBuilder::from_config(config.clone()).map_err(|error| Failure::new(exit, error))?;
         #[cfg(feature = "testing")]
-        let node = if self.witness {
-            node.inspector(std::sync::Arc::new(quorate_testkit::internal::Witness::default()))
-        } else {
-            node
+        let node = match self.witness {
+            true => quorate_testkit::internal::Witness::attach(node, &config, self.has_lied)?,
+            false => node,
         };
         // Only the node's user may read its data: files get mode 600, directories 700.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);

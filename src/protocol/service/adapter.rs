@@ -143,7 +143,7 @@ impl<S: Service> Adapter<S> {
         })
     }
 
-    fn describe(caller: &Caller, request: &[u8]) -> String {
+    fn occasion_of(caller: &Caller, request: &[u8]) -> String {
         // The service's types may be what has panicked, so they get no second chance to stop us.
         let decoded = panic::catch_unwind(|| match Request::<S>::decode(request)? {
             Request::Operation(operation) => Some(format!("the operation {operation:?}")),
@@ -172,6 +172,26 @@ impl<S: Service> RawService for Adapter<S> {
         Some(S::VERSION)
     }
 
+    fn describe(&self, operation: &[u8], result: &[u8]) -> Option<(String, String)> {
+        // The types of a service's results need not have `Debug`, so we only say how it ended.
+        let (operation, outcome) = match Request::<S>::decode(operation)? {
+            Request::Operation(operation) => {
+                let returned = decode_result::<Result<S::Output, S::Error>>(result)?;
+                (
+                    format!("{operation:?}"),
+                    returned.map(|result| if result.is_ok() { "ok" } else { "error" }),
+                )
+            }
+            Request::Query(query) => {
+                (format!("{query:?}"), decode_result::<S::Response>(result)?.map(|_| "answered"))
+            }
+        };
+        Some((
+            operation,
+            outcome.map_or_else(|refusal| format!("refused: {refusal}"), str::to_owned),
+        ))
+    }
+
     fn panic_report(&self) -> Option<&str> {
         self.panic_report.get().map(String::as_str)
     }
@@ -190,7 +210,7 @@ impl<S: Service> RawService for Adapter<S> {
             Some(Request::Query(query)) => self.answer(&context.caller, query, &data.snapshot()),
             None => Err(ServiceError::Malformed),
         };
-        let occasion = || Self::describe(&context.caller, request);
+        let occasion = || Self::occasion_of(&context.caller, request);
         self.reporting_panics(occasion, run).unwrap_or_else(encode_error)
     }
 
@@ -201,7 +221,7 @@ impl<S: Service> RawService for Adapter<S> {
             Some(Request::Query(query)) => self.answer(&caller, query, data),
             None => Err(ServiceError::Malformed),
         };
-        let occasion = || Self::describe(&caller, request);
+        let occasion = || Self::occasion_of(&caller, request);
         self.reporting_panics(occasion, run).unwrap_or_else(encode_error)
     }
 
@@ -212,7 +232,7 @@ impl<S: Service> RawService for Adapter<S> {
             Some(Request::Query(query)) => self.keys_of(&caller, &query),
             None => Vec::new(),
         };
-        self.reporting_panics(|| Self::describe(&caller, request), run)
+        self.reporting_panics(|| Self::occasion_of(&caller, request), run)
     }
 
     fn timer_ended(&self, context: &raw::RawContext, timer: u64, data: &mut raw::RawData<'_>) {

@@ -10,7 +10,6 @@ use quorate_state::{
     ClientRecord, ExecutionOutcome, Fingerprint, Moment, Owner, RequestLimits, RequestRef, State,
 };
 use serde::de::DeserializeOwned;
-use std::marker::PhantomData;
 use std::time::Duration;
 
 /// How often each call is repeated. The order of a hash map with two entries then escapes in one
@@ -35,9 +34,10 @@ struct Execution {
 /// Requests and results are encoded as in a cluster. Every client number is valid and has full
 /// access. The agreed time starts at zero, and only [`Harness::advance`] changes it.
 ///
-/// Each call is executed several times on copies of the state, as the replicas of a cluster would
-/// do. That finds random numbers, the order of a `HashMap`, state outside of the data, and precise
-/// clocks. To find a clock that is read in seconds or milliseconds, end with [`Harness::replay`].
+/// Each call is executed several times on copies of the state, each time by a new instance of the
+/// service, as after a replica's restart. That finds random numbers, the order of a `HashMap`, state
+/// outside of the data, and precise clocks.
+/// To find a clock that is read in seconds or milliseconds, end with [`Harness::replay`].
 ///
 /// # Panics
 /// If two executions of a call differ; the message names a key that differs. Also if a request
@@ -48,7 +48,7 @@ pub struct Harness<S> {
     /// The agreed time of each sequence number.
     times: Vec<Timestamp>,
     now: Timestamp,
-    service: PhantomData<S>,
+    create: Box<dyn Fn() -> S + Send + Sync>,
 }
 
 impl<S> std::fmt::Debug for Harness<S> {
@@ -58,15 +58,15 @@ impl<S> std::fmt::Debug for Harness<S> {
 }
 
 impl<S: Service> Harness<S> {
-    /// Starts the service without data.
-    pub fn new(service: S) -> Harness<S> {
-        let state = State::genesis(into_raw(service), RequestLimits::default(), []);
+    /// Starts the service without data. `create` returns a new instance of it.
+    pub fn new(create: impl Fn() -> S + Send + Sync + 'static) -> Harness<S> {
+        let state = State::genesis(into_raw(create()), RequestLimits::default(), []);
         Harness {
             state,
             executions: Vec::new(),
             times: vec![Timestamp(0)],
             now: Timestamp(0),
-            service: PhantomData,
+            create: Box::new(create),
         }
     }
 
@@ -145,7 +145,7 @@ impl<S: Service> Harness<S> {
         #[expect(clippy::disallowed_methods, reason = "the host's clock must have moved on")]
         std::thread::sleep(Duration::from_secs(1));
         for execution in &self.executions {
-            execution.repeat();
+            execution.repeat((self.create)());
         }
     }
 
@@ -156,7 +156,7 @@ impl<S: Service> Harness<S> {
         let after = self.state.clone();
         let execution = Execution { method, call, before, after, result: result.clone() };
         for _ in 0..REPETITIONS {
-            execution.repeat();
+            execution.repeat((self.create)());
         }
         self.executions.push(execution);
         result
@@ -185,8 +185,8 @@ impl<S: Service> Harness<S> {
 
 impl Execution {
     #[track_caller]
-    fn repeat(&self) {
-        let mut state = self.before.clone();
+    fn repeat(&self, service: impl Service) {
+        let mut state = self.before.with_service(into_raw(service));
         let result = (self.call)(&mut state);
         let difference = if state.digest() != self.after.digest() {
             Fingerprint::of(&state).difference(&Fingerprint::of(&self.after)).to_string()
@@ -216,9 +216,13 @@ mod tests {
     use crate::{Caller, Context, Data, Expiry, Snapshot};
     use serde::{Deserialize, Serialize};
     use std::collections::HashSet;
+    use std::sync::atomic::{AtomicU8, Ordering};
     use std::time::SystemTime;
 
-    struct Careless;
+    #[derive(Default)]
+    struct Careless {
+        rate: AtomicU8,
+    }
 
     #[derive(Debug, Serialize, Deserialize)]
     enum Mistake {
@@ -226,6 +230,8 @@ mod tests {
         StoreSeconds,
         ReturnShuffled,
         StartTimer,
+        RememberRate,
+        StoreRate,
     }
 
     fn clock() -> Duration {
@@ -258,6 +264,8 @@ mod tests {
                 Mistake::StoreSeconds => data.put("updated", &clock().as_secs()),
                 Mistake::ReturnShuffled => return Ok(shuffled()),
                 Mistake::StartTimer => data.start_timer(1, Duration::from_secs(1)),
+                Mistake::RememberRate => self.rate.store(7, Ordering::Relaxed),
+                Mistake::StoreRate => data.put("rate", &self.rate.load(Ordering::Relaxed)),
             }
             Ok(Vec::new())
         }
@@ -274,33 +282,41 @@ mod tests {
     #[test]
     #[should_panic(expected = "`apply` on the same state differ in the key \"updated\"")]
     fn stored_clock_is_found_in_the_first_write() {
-        let _ = Harness::new(Careless).execute(0, &Mistake::StoreClock);
+        let _ = Harness::new(Careless::default).execute(0, &Mistake::StoreClock);
     }
 
     #[test]
     #[should_panic(expected = "differ in the key \"updated\"")]
     fn coarse_clock_is_found_by_a_replay() {
-        let mut harness = Harness::new(Careless);
+        let mut harness = Harness::new(Careless::default);
         let _ = harness.execute(0, &Mistake::StoreSeconds);
         harness.replay();
     }
 
     #[test]
+    #[should_panic(expected = "differ in the key \"rate\"")]
+    fn state_outside_the_data_is_found() {
+        let mut harness = Harness::new(Careless::default);
+        let _ = harness.execute(0, &Mistake::RememberRate);
+        let _ = harness.execute(0, &Mistake::StoreRate);
+    }
+
+    #[test]
     #[should_panic(expected = "differ in the result of an operation")]
     fn random_result_is_found() {
-        let _ = Harness::new(Careless).execute(0, &Mistake::ReturnShuffled);
+        let _ = Harness::new(Careless::default).execute(0, &Mistake::ReturnShuffled);
     }
 
     #[test]
     #[should_panic(expected = "`query` on the same state differ in the response")]
     fn random_response_is_found() {
-        let _ = Harness::new(Careless).query(0, &());
+        let _ = Harness::new(Careless::default).query(0, &());
     }
 
     #[test]
     #[should_panic(expected = "`timer_expired` on the same state differ in the key \"winners\"")]
     fn random_effect_of_a_timer_is_found() {
-        let mut harness = Harness::new(Careless);
+        let mut harness = Harness::new(Careless::default);
         let _ = harness.execute(0, &Mistake::StartTimer);
         harness.advance(Duration::from_secs(1));
     }

@@ -32,7 +32,7 @@
 //!     }
 //! }
 //!
-//! let mut harness = Harness::new(Counters);
+//! let mut harness = Harness::new(|| Counters);
 //! assert_eq!(harness.execute(0, &("visits".into(), 200))?, Ok(200));
 //! assert_eq!(harness.execute(0, &("visits".into(), 200))?, Err(()));
 //! assert_eq!(harness.query(0, &"visits".into())?, Some(200));

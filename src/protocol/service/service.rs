@@ -57,6 +57,7 @@ pub struct Expiry {
 /// - **Keep results stable.** Results and errors are part of the replicated state, and old and new
 ///   code run side by side during an upgrade. Return enums, not messages. To change the behaviour,
 ///   store a version in the data, and let an operation raise it after all replicas are upgraded.
+///   Your first release should already read that version, and know that operation.
 ///   The same holds for the keys that you access, because replicas must count the same work.
 /// - **Bound your data.** It is held in memory, and only your service can refuse to add more.
 /// - **Box large variants** in the lists of operations and queries. One byte of a request can

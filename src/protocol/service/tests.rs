@@ -113,7 +113,7 @@ fn failed_operation_is_rolled_back() {
         (Step::GetAsText("a".into()), Err(ServiceError::UnreadableValue)),
     ];
     for (failure, expected) in failures {
-        let mut harness = Harness::new(Script);
+        let mut harness = Harness::new(|| Script);
         assert_eq!(harness.execute(0, &vec![put("a", 1), put("b", 2)]), Ok(Ok(())));
         let remove = Step::Remove("b".into());
         let timer = Step::StartTimer(1, SECOND);
@@ -126,7 +126,7 @@ fn failed_operation_is_rolled_back() {
 
 #[test]
 fn overlong_keys_are_missing() {
-    let mut harness = Harness::new(Script);
+    let mut harness = Harness::new(|| Script);
     let longest = "k".repeat(MAX_KEY_BYTES);
     let overlong = "k".repeat(100_000);
     let steps =
@@ -137,7 +137,7 @@ fn overlong_keys_are_missing() {
 
 #[test]
 fn timers_expire_when_due_unless_stopped() {
-    let mut harness = Harness::new(Script);
+    let mut harness = Harness::new(|| Script);
     harness.advance(SECOND);
     let start = |timer| Step::StartTimer(timer, 2 * SECOND);
     assert_eq!(harness.execute(0, &vec![start(1), start(2), Step::StopTimer(2)]), Ok(Ok(())));
@@ -239,7 +239,7 @@ impl Service for Narrow {
 
 #[test]
 fn access_to_undeclared_keys_fails() {
-    let mut harness = Harness::new(Narrow);
+    let mut harness = Harness::new(|| Narrow);
     let [a, b] = ["a", "b"].map(|key| move || key.to_string());
     assert_eq!(harness.execute(0, &Access::Store(a(), Nest::default())), Ok(Ok(())));
     let store = Access::Store(b(), Nest::default());
@@ -252,7 +252,7 @@ fn access_to_undeclared_keys_fails() {
 
 #[test]
 fn value_that_could_not_be_read_again_is_not_stored() {
-    let mut harness = Harness::new(Narrow);
+    let mut harness = Harness::new(|| Narrow);
     let mut results = Vec::new();
     for depth in 0..crate::codec::MAX_DEPTH {
         let nest = (0..depth).fold(Nest::default(), |inner, _| Nest(vec![inner]));
@@ -284,7 +284,7 @@ impl Service for Introduction {
 
 #[test]
 fn service_knows_the_party_of_its_caller() {
-    let mut harness = Harness::new(Introduction);
+    let mut harness = Harness::new(|| Introduction);
     harness.set_party(1, "acme");
     assert_eq!(harness.execute(1, &()), Ok(Ok(Some("acme".into()))));
     assert_eq!(harness.execute(2, &()), Ok(Ok(None)));

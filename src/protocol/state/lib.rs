@@ -136,6 +136,11 @@ pub trait RawService: Send + Sync {
         None
     }
 
+    /// Describes an operation and its result for a person, if the service has types of its own.
+    fn describe(&self, _operation: &[u8], _result: &[u8]) -> Option<(String, String)> {
+        None
+    }
+
     /// Describes the request over which the service's own code has panicked, if it has.
     fn panic_report(&self) -> Option<&str> {
         None

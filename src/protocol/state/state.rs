@@ -168,6 +168,11 @@ struct CachedClient {
 }
 
 impl State {
+    /// Returns a copy that another instance of the service executes.
+    pub fn with_service(&self, service: Arc<dyn RawService>) -> State {
+        State { service, ..self.clone() }
+    }
+
     /// Estimates the work of a clone. It shares the tree, but copies the sessions in memory.
     pub fn work_of_copy(&self) -> Work {
         let sessions: usize = self.cached.values().map(|client| client.sessions.count()).sum();

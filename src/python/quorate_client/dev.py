@@ -24,7 +24,7 @@ class DevCluster:
         """The HOST:PORT for any etcd client."""
 
     def corrupt(self, replica: int | str, behaviour: str) -> None:
-        """Restarts a replica as a malicious one, such as a "client-liar"."""
+        """Makes a replica a malicious one, such as a "client-liar"."""
         self._call("POST", "faults", {"replica": replica, "action": "corrupt", "behaviour": behaviour})
 
     def inject(self, replica: int | str, action: Literal["kill", "pause", "cut-off", "wipe", "heal"]) -> None:

@@ -14,6 +14,15 @@ pub struct BehaviourKind {
     pub create: fn() -> Box<dyn Behaviour>,
 }
 
+impl BehaviourKind {
+    /// Whether one write and one read are enough to meet it. The other behaviours need an occasion
+    /// inside the protocol, so they serve Quorate's own tests.
+    pub fn is_for_applications(&self) -> bool {
+        use Trigger::{KeyValueReply, Prepare, Proposal, Reply, Write};
+        matches!(self.trigger, Write | Prepare | Proposal | Reply | KeyValueReply)
+    }
+}
+
 /// The part of the protocol that a behaviour attacks. Lists have this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Target {
@@ -51,7 +60,7 @@ pub enum Trigger {
     Write,
     Prepare,
     Proposal,
-    ProposalForFirstClient,
+    SeveralProposals,
     ProposalAfterRefusal,
     Race,
     ForwardedRequest,
@@ -76,7 +85,7 @@ impl Trigger {
         matches!(
             self,
             Trigger::Proposal
-                | Trigger::ProposalForFirstClient
+                | Trigger::SeveralProposals
                 | Trigger::ProposalAfterRefusal
                 | Trigger::Race
         )
@@ -87,13 +96,9 @@ impl Trigger {
         match self {
             Trigger::Chance => "keep writing until it has deviated: it does so only now and then",
             Trigger::Write => "send a write",
-            Trigger::Prepare => "send a write while it is a backup; replica 0 is the first primary",
-            Trigger::Proposal => {
-                "send a few writes while it is the primary; replica 0 is the first primary"
-            }
-            Trigger::ProposalForFirstClient => {
-                "let client 0 write while it is the primary; replica 0 is the first primary"
-            }
+            Trigger::Prepare => "send a write while it is a backup",
+            Trigger::Proposal => "send a write while it is the primary",
+            Trigger::SeveralProposals => "keep writing while it is the primary",
             Trigger::ProposalAfterRefusal => {
                 "make it the primary, and let a client send 512 ordered reads of a large value at once, \
                  so that the cluster has no room for the results of its second request"
@@ -124,7 +129,7 @@ impl Trigger {
                  write once more. Repeat that, because it chooses whom to ask"
             }
             Trigger::Reply => "send a write or a read",
-            Trigger::KeyValueReply => "write and read a few keys of the key-value store",
+            Trigger::KeyValueReply => "write and read a key of the key-value store",
             Trigger::EpochChange => {
                 "end an epoch, e.g. with 'quorate config set', and write with a few clients whose \
                  cluster file is from before that"
@@ -148,5 +153,6 @@ pub fn find_behaviour(name: &str) -> Result<BehaviourKind, UnknownBehaviour> {
 }
 
 fn names() -> Vec<&'static str> {
-    all_behaviours().iter().map(|kind| kind.name).collect()
+    let offered = all_behaviours().into_iter().filter(BehaviourKind::is_for_applications);
+    offered.map(|kind| kind.name).collect()
 }

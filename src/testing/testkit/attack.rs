@@ -2,7 +2,7 @@
 
 use quorate_byzantine::{Behaviour, BehaviourKind};
 use quorate_core::sync::{Mutex, ignore_poison};
-use quorate_core::types::Digest;
+use quorate_core::types::{Digest, Epoch, View};
 use quorate_kv::KvOperation;
 use quorate_message::{Batch, BatchItem, Command, Reply, Request, ToClient};
 use quorate_state::{NumberStatus, State, clients};
@@ -50,8 +50,12 @@ pub struct Faults {
 #[derive(Default)]
 pub(crate) struct CurrentFaults {
     pub(crate) attack: Option<Arc<Attack>>,
-    /// How many [`Suspension`]s exist.
+    /// The attack waits while this is above zero.
     pub(crate) suspensions: usize,
+    /// The view for which the replica is to call in its next step.
+    pub(crate) complaint: Option<(Epoch, View)>,
+    /// Whether there may be gateways, which ask for the revision without any application.
+    pub(crate) has_gateways: bool,
     pub(crate) was_corrupt: bool,
     pub(crate) was_wiped: bool,
     pub(crate) is_paused: bool,
@@ -59,6 +63,14 @@ pub(crate) struct CurrentFaults {
 }
 
 impl Faults {
+    /// Prepares the faults of a replica that is a process of its own. `has_lied` says whether an
+    /// earlier process of that replica was byzantine.
+    pub fn of_process(has_lied: bool) -> Arc<Faults> {
+        let current =
+            CurrentFaults { has_gateways: true, was_corrupt: has_lied, ..Default::default() };
+        Arc::new(Faults { current: Mutex::new(current), changed: Condvar::new() })
+    }
+
     /// Begins an attack in place of the current one, or makes the replica honest again.
     pub fn set_attack(&self, attack: Option<Arc<Attack>>) {
         self.change(|faults| {
@@ -90,26 +102,6 @@ impl Faults {
     }
 }
 
-/// Makes all attacks wait for as long as it exists. The testkit's own actions could use them up.
-pub(crate) struct Suspension(Vec<Arc<Faults>>);
-
-impl Suspension {
-    pub(crate) fn of(all: &[Arc<Faults>]) -> Suspension {
-        for faults in all {
-            faults.change(|faults| faults.suspensions += 1);
-        }
-        Suspension(all.to_vec())
-    }
-}
-
-impl Drop for Suspension {
-    fn drop(&mut self) {
-        for faults in &self.0 {
-            faults.change(|faults| faults.suspensions -= 1);
-        }
-    }
-}
-
 /// How many digests a replica remembers, to recognise the messages that concern the application.
 const MAX_REMEMBERED: usize = 8_192;
 
@@ -121,6 +113,7 @@ const MAX_REMEMBERED: usize = 8_192;
 /// Neither does one that comes later.
 #[derive(Default)]
 pub(crate) struct Audience {
+    has_gateways: bool,
     /// The digests of the application's latest operations, reads and batches.
     digests: VecDeque<Digest>,
     /// The application's latest request, until this replica has executed it.
@@ -132,6 +125,25 @@ pub(crate) struct Audience {
 }
 
 impl Audience {
+    pub(crate) fn new(has_gateways: bool) -> Audience {
+        Audience { has_gateways, ..Audience::default() }
+    }
+
+    /// Administrators send commands, and a health check asks for the list of clients or the size
+    /// without any application. Everything else counts as the application's.
+    pub(crate) fn is_of_application(&self, operation: &[u8]) -> bool {
+        let is_check = match KvOperation::from_bytes(operation) {
+            Ok(KvOperation::Revision) => self.has_gateways,
+            Ok(KvOperation::Size | KvOperation::CheckRead(_)) => true,
+            _ => false,
+        };
+        !(is_check || Command::is_one(operation) || clients::decode_query(operation).is_some())
+    }
+
+    pub(crate) fn has_sent(&self, request: &Request) -> bool {
+        request.operations.iter().any(|operation| self.is_of_application(operation))
+    }
+
     /// Returns how many deviations the application has met since the last call.
     pub(crate) fn take_met(&mut self) -> u64 {
         std::mem::take(&mut self.met)
@@ -147,10 +159,11 @@ impl Audience {
         if !is_open(request, state) {
             return;
         }
-        if request.operations.iter().any(|operation| is_of_application(operation)) {
-            let operations = request.operations.iter().zip(request.digests());
-            for (_, digest) in operations.filter(|(operation, _)| is_of_application(operation)) {
-                self.remember(digest);
+        if self.has_sent(request) {
+            for (operation, digest) in request.operations.iter().zip(request.digests()) {
+                if self.is_of_application(operation) {
+                    self.remember(digest);
+                }
             }
             self.awaited = Some(request.clone());
             self.on_visit();
@@ -165,7 +178,7 @@ impl Audience {
         for item in batch.items() {
             if let BatchItem::Request(request) = item {
                 self.on_request(&request.body, state);
-                if request.body.operations.iter().any(|operation| is_of_application(operation)) {
+                if self.has_sent(&request.body) {
                     self.remember(batch.digest());
                 }
             }
@@ -173,7 +186,7 @@ impl Audience {
     }
 
     pub(crate) fn on_read(&mut self, query: &[u8]) {
-        if is_of_application(query) {
+        if self.is_of_application(query) {
             self.remember(Digest::of(query));
             self.on_visit();
         }
@@ -227,14 +240,4 @@ impl Audience {
 fn is_open(request: &Request, state: &State) -> bool {
     let status = |number| state.status(request.client, request.session, number);
     request.last().is_some_and(|last| status(last) == NumberStatus::Open)
-}
-
-/// Administrators send commands, and a gateway or a health check asks for the list of clients, the
-/// revision or the size without any application. Everything else counts as the application's.
-pub(crate) fn is_of_application(operation: &[u8]) -> bool {
-    let is_check = matches!(
-        KvOperation::from_bytes(operation),
-        Ok(KvOperation::Revision | KvOperation::Size | KvOperation::CheckRead(_))
-    );
-    !(is_check || Command::is_one(operation) || clients::decode_query(operation).is_some())
 }

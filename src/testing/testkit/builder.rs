@@ -1,8 +1,8 @@
 //! The options of a cluster.
 
 use crate::attack::{Attack, CreateBehaviour};
-use crate::cluster::Cluster;
-use crate::settings::{Setting, write_files};
+use crate::cluster::{Cluster, CreateService, create_service};
+use crate::settings::{Setting, default_parameters, write_files};
 use crate::temporary::temporary_directory;
 use crate::{ClusterError, Network};
 use quorate_byzantine::{Behaviour, Collusion, find_behaviour};
@@ -15,7 +15,6 @@ use quorate_kv::KeyValue;
 use quorate_message::Parameters;
 use quorate_node::NodeError;
 use quorate_service::Service;
-use quorate_state::RawService;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
@@ -32,7 +31,7 @@ pub struct ClusterBuilder {
     parties: Option<Vec<String>>,
     settings: Vec<Setting>,
     attackers: Vec<(u16, Attacker)>,
-    service: Arc<dyn RawService>,
+    service: CreateService,
     has_network: bool,
     allows_divergence: bool,
     allows_idle: bool,
@@ -48,11 +47,15 @@ enum Attacker {
 impl ClusterBuilder {
     pub(crate) fn new() -> ClusterBuilder {
         ClusterBuilder {
-            options: InitOptions { clients: 4, ..InitOptions::default() },
+            options: InitOptions {
+                clients: 4,
+                parameters: default_parameters(),
+                ..InitOptions::default()
+            },
             parties: None,
             settings: Vec::new(),
             attackers: Vec::new(),
-            service: Arc::new(KeyValue),
+            service: Arc::new(|| Arc::new(KeyValue)),
             has_network: false,
             allows_divergence: false,
             allows_idle: false,
@@ -80,8 +83,7 @@ impl ClusterBuilder {
     }
 
     /// Makes a replica misbehave in the named way from its start; [`Cluster::corrupt`] does so
-    /// later. `docs/reference/behaviours.md` lists the behaviours. All byzantine replicas of the
-    /// cluster collude.
+    /// later, and explains the details. All byzantine replicas of the cluster collude.
     pub fn byzantine(mut self, id: u16, behaviour: &str) -> ClusterBuilder {
         self.attackers.push((id, Attacker::Named(behaviour.to_owned())));
         self
@@ -107,14 +109,23 @@ impl ClusterBuilder {
 
     /// Sets a parameter of the cluster, such as `("checkpoint_interval", 8)`, or a setting of all
     /// replicas, such as `("view_change_timeout", "3s")`. See `docs/reference/configuration.md`.
+    ///
+    /// Three defaults differ from those of a real cluster, so that a test can wipe disks quickly:
+    /// `checkpoint_interval` is 16, `window` is 32, and `recovery_spacing` is 0.
     pub fn set(mut self, name: &str, value: impl Display) -> ClusterBuilder {
         self.settings.push(Setting::new(name, value));
         self
     }
 
     /// Sets the replicated service. Default: the key-value service.
-    pub fn service(mut self, service: impl Service) -> ClusterBuilder {
-        self.service = quorate_service::internal::into_raw(service);
+    ///
+    /// As in production, each replica gets an instance of its own from `create`, and a new one each
+    /// time that it starts.
+    pub fn service<S: Service>(
+        mut self,
+        create: impl Fn() -> S + Send + Sync + 'static,
+    ) -> ClusterBuilder {
+        self.service = create_service(create);
         self
     }
 
@@ -195,15 +206,14 @@ impl ClusterBuilder {
         let seed = getrandom::u64().map_err(io::Error::other)?;
         let mut cluster = Cluster {
             nodes: BTreeMap::new(),
-            witnesses: BTreeMap::new(),
+            witnesses: (0..).zip((0..count).map(|_| Arc::default())).collect(),
             layout,
             parties,
             network,
-            faults: (0..count).map(|_| Arc::default()).collect(),
             attacks: Vec::new(),
             crashes: Vec::new(),
             collusion: Arc::new(Mutex::new(Collusion::new(&mut Random::new(seed)))),
-            service: Arc::clone(&self.service),
+            services: vec![Arc::clone(&self.service); count],
             allows_divergence: self.allows_divergence,
             allows_idle: self.allows_idle,
             next_client: Default::default(),

@@ -3,10 +3,11 @@
 //! Each incoming request and each outgoing message passes through a [`Behaviour`], the latter once
 //! for each recipient. The log shows the first deviations from the protocol.
 
-use crate::attack::{Attack, Audience, Faults, is_of_application};
+use crate::attack::{Attack, Audience, Faults};
 use quorate_byzantine::{
     Behaviour, ByzantineReplica, ClientRequest, Collusion, Outbound, Postponed,
 };
+use quorate_config::ConfigError;
 use quorate_core::crypto::Signer;
 use quorate_core::random::Random;
 use quorate_core::sync::Mutex;
@@ -16,8 +17,7 @@ use quorate_message::{
     ActiveEpoch, Commit, LedgerResponse, NewView, PeerMessage, PrePrepare, Prepare, ReplyOutcome,
     Request, Signed, ToClient, Verified, VerifiedClientMessage, VerifiedPeerMessage, ViewChange,
 };
-use quorate_net::Directory;
-use quorate_node::internal::Interceptor;
+use quorate_node::internal::{Interceptor, ReplicaConfig};
 use quorate_replica::{Input, Outgoing, Replica, To};
 use quorate_state::State;
 use std::sync::{Arc, MutexGuard};
@@ -66,16 +66,16 @@ enum Delayed {
 }
 
 impl ByzantineInterceptor {
-    /// Creates the interceptor of a replica with this identity key. Replicas that share one
-    /// `collusion` value coordinate their attacks.
+    /// Creates the interceptor of a replica. Replicas that share one `collusion` value coordinate
+    /// their attacks.
     pub fn new(
         faults: Arc<Faults>,
-        id: ReplicaId,
-        directory: &Directory,
-        identity: Arc<dyn Signer>,
+        config: &ReplicaConfig,
         collusion: Arc<Mutex<Collusion>>,
-    ) -> ByzantineInterceptor {
-        let epoch = ActiveEpoch::first(Arc::clone(directory.genesis()));
+    ) -> Result<ByzantineInterceptor, ConfigError> {
+        let id = config.id;
+        let identity: Arc<dyn Signer> = Arc::new(config.keys()?.identity_key);
+        let epoch = ActiveEpoch::first(Arc::clone(config.directory.genesis()));
         let replica = ByzantineReplica {
             id,
             epoch: Arc::clone(&epoch),
@@ -99,7 +99,7 @@ impl ByzantineInterceptor {
             delayed: Vec::new(),
             logged: 0,
         };
-        ByzantineInterceptor { faults, sender: Mutex::new(sender) }
+        Ok(ByzantineInterceptor { faults, sender: Mutex::new(sender) })
     }
 
     /// The sender, with the behaviour that the test wants it to have now.
@@ -113,7 +113,7 @@ impl ByzantineInterceptor {
             sender.role = faults.attack.clone().map(|attack| Role {
                 behaviour: (attack.create)(),
                 attack,
-                audience: Audience::default(),
+                audience: Audience::new(faults.has_gateways),
             });
             sender.follow_epoch();
         }
@@ -163,6 +163,10 @@ impl Interceptor for ByzantineInterceptor {
     }
 
     fn on_tick(&self, now: Instant, send: &mut dyn FnMut(Outgoing)) -> Vec<Input> {
+        let complaint = self.faults.obey().complaint.take();
+        if let Some((epoch, view)) = complaint {
+            send(Outgoing::Peer(To::Everyone, epoch, Box::new(PeerMessage::Complaint(view))));
+        }
         let mut sender = self.sender();
         sender.replica.now = now;
         sender.wake_behaviour(send);
@@ -260,7 +264,7 @@ impl Sender {
             is_from_own_party: party.is_some() && party.as_ref() == own.map(|own| &own.name),
             party: party.map(|party| party.to_string()),
             is_for_primary: replica.epoch().committee().primary(replica.view()) == replica.id(),
-            is_of_application: signed.body.operations.iter().any(|bytes| is_of_application(bytes)),
+            is_of_application: role.audience.has_sent(&signed.body),
             signed: signed.clone(),
             // A tick does no harm, and stands in for the request if the behaviour keeps that.
             input: Box::new(std::mem::replace(input, Input::Tick)),

@@ -1,20 +1,22 @@
 //! A cluster in this process. Its nodes use real files, sockets and threads, in a temporary
 //! directory and on local ports.
 
-use crate::attack::{Attack, CurrentFaults, Faults, Suspension};
+use crate::attack::{Attack, CurrentFaults, Faults};
 use crate::byzantine::ByzantineInterceptor;
 use crate::governance::Administrators;
+use crate::stage::Stage;
+use crate::verdict::unblock;
 use crate::witness::{Witness, WitnessAt};
 use crate::{ClusterBuilder, ClusterError, Finding, Network, verdict};
 use quorate_byzantine::Collusion;
 use quorate_client::verify::ReceiptVerifier;
 use quorate_client::{Client, ClientBuilder, KeyValueClient};
-use quorate_config::{ConfigError, Layout};
+use quorate_config::Layout;
 use quorate_core::name::Name;
 use quorate_core::sync::Mutex;
-use quorate_core::types::Committee;
 use quorate_node::internal::ReplicaConfig;
 use quorate_node::{Node, NodeBuilder, NodeStatus};
+use quorate_service::Service;
 use quorate_state::{Policy, RawService};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -26,6 +28,14 @@ use tempfile::TempDir;
 /// Time limit for a replica to become ready, and for an operation. Test machines may be busy.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
+pub(crate) type CreateService = Arc<dyn Fn() -> Arc<dyn RawService> + Send + Sync>;
+
+pub(crate) fn create_service<S: Service>(
+    create: impl Fn() -> S + Send + Sync + 'static,
+) -> CreateService {
+    Arc::new(move || quorate_service::internal::into_raw(create()))
+}
+
 /// A cluster that runs in this process. End each test with [`Cluster::shutdown`]. Dropping the
 /// cluster also stops the replicas, but cannot fail the test if something went wrong.
 pub struct Cluster {
@@ -36,13 +46,13 @@ pub struct Cluster {
     pub(crate) layout: Layout,
     pub(crate) parties: Vec<Name>,
     pub(crate) network: Option<Network>,
-    pub(crate) faults: Vec<Arc<Faults>>,
     /// Every attack since the start, with its replica.
     pub(crate) attacks: Vec<(u16, Arc<Attack>)>,
     /// The replicas that had stopped by themselves when the test killed them.
     pub(crate) crashes: Vec<Finding>,
     pub(crate) collusion: Arc<Mutex<Collusion>>,
-    pub(crate) service: Arc<dyn RawService>,
+    /// The service of each replica.
+    pub(crate) services: Vec<CreateService>,
     pub(crate) allows_divergence: bool,
     pub(crate) allows_idle: bool,
     pub(crate) next_client: AtomicU32,
@@ -71,14 +81,9 @@ impl Cluster {
     /// | [`Finding::Crashed`] | a replica has stopped by itself, e.g. because the service panicked | |
     pub async fn shutdown(mut self) -> Result<(), ClusterError> {
         let mut findings = std::mem::take(&mut self.crashes);
-        for (id, attack) in self.attacks.clone().into_iter().filter(|_| !self.allows_idle) {
-            let is_current = |faults: &CurrentFaults| {
-                !faults.is_paused
-                    && faults.attack.as_ref().is_some_and(|current| Arc::ptr_eq(current, &attack))
-            };
-            let is_running = self.nodes.contains_key(&id) && self.has_fault(id, is_current);
-            let find = move || verdict::find_idle(id, attack.kind, is_running, || attack.met() > 0);
-            findings.extend(unblock(find).await);
+        self.await_attacks().await;
+        for (id, attack) in self.attacks.iter().filter(|_| !self.allows_idle) {
+            findings.extend(verdict::find_idle(*id, attack.kind, attack.met() > 0));
         }
         // Only now, because a paused liar would otherwise lie to an application that has gone.
         for id in self.ids() {
@@ -87,7 +92,7 @@ impl Cluster {
         if !self.allows_divergence {
             // We give lagging replicas time to catch up before we compare states. If a replica
             // still lags afterwards, only the states that it has reached are compared.
-            let working = self.correct_among(self.working());
+            let working = self.correct_among(self.stage().working());
             unblock(move || verdict::catch_up(&working)).await;
         }
         while let Some((replica, node)) = self.nodes.pop_first() {
@@ -112,11 +117,12 @@ impl Cluster {
             self.start(id).await?;
         }
         for id in self.ids() {
-            // We also wait for byzantine replicas, because a primary that is still starting would
-            // be replaced before it could misbehave. But one that is silent may never become ready,
-            // so it is enough that it votes.
-            let is_corrupt = self.has_fault(id, |faults| faults.attack.is_some());
-            self.wait_ready_or(id, |status| is_corrupt && status.is_voting()).await?;
+            self.wait_ready(id).await?;
+        }
+        let mut is_new = true;
+        for (id, attack) in &self.attacks {
+            self.stage().prepare_attack(*id, attack.kind, is_new).await?;
+            is_new &= self.status(*id).is_some_and(|status| status.view == 0);
         }
         Ok(())
     }
@@ -161,12 +167,13 @@ impl Cluster {
     }
 
     /// Returns a builder for the client with this number, so that a test can change its options
-    /// before connecting.
+    /// before connecting. Its timeout is two minutes in place of the usual 30 seconds, because the
+    /// machines that run tests are often busy.
     pub fn client_builder(&self, client: u32) -> Result<ClientBuilder, ClusterError> {
         let count = self.layout.clients.len();
         let unknown = ClusterError::Unknown { kind: "client", id: client, count };
         let path = self.layout.clients.get(client as usize).ok_or(unknown)?;
-        Ok(ClientBuilder::from_file(path)?.raw_service(Arc::clone(&self.service)).timeout(TIMEOUT))
+        Ok(ClientBuilder::from_file(path)?.raw_service(self.services[0]()).timeout(TIMEOUT))
     }
 
     /// A verifier of this cluster's receipts, as an outsider would have it.
@@ -234,12 +241,13 @@ impl Cluster {
         &self,
         change: impl AsyncFnOnce(Administrators) -> Result<(), ClusterError>,
     ) -> Result<(), ClusterError> {
+        if self.parties.is_empty() {
+            return Err(ClusterError::NoParties);
+        }
         let administrators = Administrators::connect(&self.layout, &self.parties).await?;
-        let _suspension = Suspension::of(&self.faults);
+        let _suspension = self.stage().suspend();
         let changed = change(administrators).await;
-        // A slow replica would otherwise meet the set-up's last batch when it is byzantine again.
-        let working = self.witnesses_of(self.working());
-        unblock(move || verdict::catch_up(&working)).await;
+        self.stage().catch_up().await;
         changed
     }
 }
@@ -254,17 +262,17 @@ impl Cluster {
         self.nodes.get(&id).map(Node::status)
     }
 
-    /// How many messages a replica has dropped, changed, delayed or added while it served the
-    /// application.
+    /// How many messages a replica has dropped, changed, delayed or added in its latest attack,
+    /// while it served the application.
     pub fn deviations(&self, id: u16) -> u64 {
-        let own = self.attacks.iter().filter(|(replica, _)| *replica == id);
-        own.map(|(_, attack)| attack.met()).sum()
+        let latest = self.attacks.iter().rfind(|(replica, _)| *replica == id);
+        latest.map_or(0, |(_, attack)| attack.met())
     }
 
     /// Waits until every correct replica has executed all acknowledged writes. Replicas that are
     /// stopped, paused or cut off from a quorum, are not waited for.
     pub async fn catch_up(&self) -> Result<(), ClusterError> {
-        let working = self.correct_among(self.working());
+        let working = self.correct_among(self.stage().working());
         let behind = unblock(move || verdict::catch_up_within(&working, TIMEOUT)).await;
         if behind.is_empty() { Ok(()) } else { Err(ClusterError::Behind(behind)) }
     }
@@ -280,18 +288,19 @@ impl Cluster {
         status.map_err(|_| ClusterError::Timeout(node.status()))
     }
 
-    /// Waits until a replica serves clients.
+    /// Waits until a replica serves clients, or, if it is byzantine, until it could. Fails at once if
+    /// it is stopped or paused, or can't reach a quorum.
     pub async fn wait_ready(&self, id: u16) -> Result<(), ClusterError> {
-        self.wait_ready_or(id, |_| false).await
-    }
+        self.node(id)?;
+        self.stage().require_working(id)?;
 
-    async fn wait_ready_or(
-        &self,
-        id: u16,
-        is_excused: impl Fn(&NodeStatus) -> bool,
-    ) -> Result<(), ClusterError> {
-        let reasons = |status: &NodeStatus| status.not_ready_reasons(self.quorum());
-        match self.wait_for(id, |status| reasons(status).is_empty() || is_excused(status)).await {
+        // A replica that is silent may never become ready, so it is enough that it votes.
+        let is_corrupt = self.has_fault(id, |faults| faults.attack.is_some());
+        let quorum = self.stage().committee().quorum();
+        let reasons = |status: &NodeStatus| status.not_ready_reasons(quorum);
+        let is_ready =
+            |status: &NodeStatus| reasons(status).is_empty() || (is_corrupt && status.is_voting());
+        match self.wait_for(id, is_ready).await {
             Err(ClusterError::Timeout(status)) => {
                 let why = reasons(&status).iter().map(ToString::to_string).collect();
                 Err(ClusterError::NotReady { id, why })
@@ -302,10 +311,6 @@ impl Cluster {
 
     pub(crate) fn ids(&self) -> std::ops::Range<u16> {
         0..u16::try_from(self.layout.replicas.len()).unwrap_or(u16::MAX)
-    }
-
-    fn quorum(&self) -> usize {
-        Committee::new(self.ids().end).expect("the cluster's files are valid").quorum()
     }
 
     pub(crate) fn config_path(&self, id: u16) -> Result<&Path, ClusterError> {
@@ -321,22 +326,18 @@ impl Cluster {
 
     pub(crate) fn faults_of(&self, id: u16) -> Result<Arc<Faults>, ClusterError> {
         self.config_path(id)?;
-        Ok(Arc::clone(&self.faults[usize::from(id)]))
+        Ok(Arc::clone(&self.witnesses[&id].faults))
     }
 
     pub(crate) fn has_fault(&self, id: u16, is_fault: impl Fn(&CurrentFaults) -> bool) -> bool {
-        self.faults.get(usize::from(id)).is_some_and(|faults| is_fault(&faults.current()))
+        self.witnesses.get(&id).is_some_and(|witness| is_fault(&witness.faults.current()))
     }
 
-    /// The replicas that are running and can reach a quorum.
-    pub(crate) fn working(&self) -> Vec<u16> {
+    pub(crate) fn stage(&self) -> Stage<'_> {
         let mut running = Vec::from_iter(self.nodes.keys().copied());
         running.retain(|id| !self.has_fault(*id, |faults| faults.is_paused));
-        match &self.network {
-            Some(network) => network.in_quorum(running, self.quorum()),
-            None if running.len() >= self.quorum() => running,
-            None => Vec::new(),
-        }
+        let witnesses = self.witnesses_of(self.witnesses.keys().copied().collect());
+        Stage { layout: &self.layout, network: self.network.as_ref(), witnesses, running }
     }
 
     fn correct_among(&self, mut ids: Vec<u16>) -> BTreeMap<u16, WitnessAt> {
@@ -366,16 +367,11 @@ impl Cluster {
 
     pub fn node_builder(&self, id: u16) -> Result<NodeBuilder, ClusterError> {
         let config = ReplicaConfig::load(self.config_path(id)?)?;
-        let node = NodeBuilder::from_config(config.clone())?.raw_service(Arc::clone(&self.service));
+        let service = self.services[usize::from(id)]();
+        let node = NodeBuilder::from_config(config.clone())?.raw_service(service);
         let faults = self.faults_of(id)?;
         let was_wiped = faults.current().was_wiped;
-        let interceptor = ByzantineInterceptor::new(
-            faults,
-            config.id,
-            &config.directory,
-            Arc::new(config.keys().map_err(ConfigError::from)?.identity_key),
-            Arc::clone(&self.collusion),
-        );
+        let interceptor = ByzantineInterceptor::new(faults, &config, Arc::clone(&self.collusion))?;
         Ok(node.interceptor(interceptor).recover(was_wiped))
     }
 
@@ -386,12 +382,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Compares the states of the correct replicas at the end of a test. This discards the recorded
-    /// states, so a second call finds nothing.
+    /// Compares the states of the correct replicas at the end of a test. A second call finds
+    /// nothing.
     pub fn take_divergence(&mut self) -> Option<Finding> {
         let correct = self.correct_among(self.witnesses.keys().copied().collect());
-        self.witnesses.clear();
-        if self.allows_divergence {
+        if std::mem::replace(&mut self.allows_divergence, true) {
             return None;
         }
         verdict::find_divergence(&correct).expect("witnesses in this process always answer")
@@ -400,8 +395,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for faults in &self.faults {
-            faults.change(|faults| faults.is_paused = false);
+        for witness in self.witnesses.values() {
+            witness.faults.change(|faults| faults.is_paused = false);
         }
         // A test that fails early never reaches `shutdown`. We still print any divergence, because
         // it may be the cause of the failure.
@@ -409,9 +404,4 @@ impl Drop for Cluster {
             eprintln!("{finding}");
         }
     }
-}
-
-/// Runs a blocking function on another thread, because the nodes need the test's runtime.
-async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(work).await.expect("a verdict does not panic")
 }

@@ -84,8 +84,41 @@ pub enum ClusterError {
     #[error("cannot open a relay for each link ({0}): raise 'ulimit -n', or use fewer clients")]
     Network(io::Error),
     /// The command needs a running replica.
-    #[error("replica {0} is stopped: start it first")]
+    #[error("replica {0} is stopped or paused: start or resume it first")]
     Stopped(u16),
+    /// The command needs a replica that takes part in the cluster.
+    #[error(
+        "replica {0} cannot reach a quorum: first end the other faults that keep it from doing so"
+    )]
+    NoQuorum(u16),
+    /// The others pass over this replica, and cannot forget the evidence against it now.
+    #[error(
+        "replica {id} is proven faulty, so it can't become the primary again until all replicas \
+         work: first start, resume or reconnect replica {missing}"
+    )]
+    ProvenFaulty {
+        /// Number of the replica.
+        id: u16,
+        /// A replica that does not work.
+        missing: u16,
+    },
+    /// A replica would take minutes to recover from the loss of its disk.
+    #[error(
+        "replica {id} would wait for minutes for a new voting key unless all replicas work: first \
+         start, resume or reconnect replica {missing}"
+    )]
+    CannotRecover {
+        /// Number of the replica.
+        id: u16,
+        /// A replica that does not work.
+        missing: u16,
+    },
+    /// The replicas have not done this in time, although they all seemed able to.
+    #[error(
+        "the replicas have not {0} within {TIMEOUT:?}: end any delays and partitions of their \
+         links, and check that no more than f of them were faulty at once"
+    )]
+    Stuck(&'static str),
     /// A replica does not become ready.
     #[error("replica {id} was not ready within {TIMEOUT:?}: {}", why.join("; "))]
     NotReady {
@@ -95,7 +128,7 @@ pub enum ClusterError {
         why: Vec<String>,
     },
     /// A replica's status did not meet the awaited condition in time. The value is its last status.
-    #[error("replica {} did not meet the condition within {TIMEOUT:?}: {:?}", .0.id, .0)]
+    #[error("replica {} did not meet the condition within {TIMEOUT:?}; it is in view {} and has executed batch {}", .0.id, .0.view, .0.executed)]
     Timeout(Arc<NodeStatus>),
     /// These replicas do not catch up.
     #[error("the replicas {0:?} are behind, and have executed nothing for {TIMEOUT:?}")]

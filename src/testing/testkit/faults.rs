@@ -1,71 +1,66 @@
 //! The faults that a test can cause at any moment.
 
-use crate::attack::{Attack, CurrentFaults, Suspension};
-use crate::cluster::TIMEOUT;
-use crate::{Cluster, ClusterError, Finding, Network};
+use crate::attack::Attack;
+use crate::cluster::create_service;
+use crate::{Cluster, ClusterError, Finding, Network, verdict};
 use quorate_byzantine::{Behaviour, find_behaviour};
-use quorate_node::NodeStatus;
 use quorate_node::internal::ReplicaConfig;
+use quorate_service::Service;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// # Faults
+/// You can call these methods in any order, and as often as you like. Each either works within
+/// seconds, or fails at once and says why.
 impl Cluster {
     /// Makes a replica misbehave in the named way from now on, also after it is restarted.
-    /// `docs/reference/behaviours.md` lists the behaviours.
+    /// [`behaviours`](crate::behaviours) lists the names.
     ///
-    /// If the behaviour attacks as the primary, this first gives the replica that role, by
-    /// restarting the primaries before it. That needs all replicas to be running and honest.
+    /// This first begins a new view, in which the replica has the role that the behaviour needs. So
+    /// the application's next write or read will meet the attack. It fails if the replica is stopped
+    /// or paused, or can't reach a quorum.
     pub async fn corrupt(&mut self, id: u16, behaviour: &str) -> Result<(), ClusterError> {
-        let kind = find_behaviour(behaviour)?;
-        self.make_honest(id)?;
-        if kind.trigger.needs_proposals() && self.has_no_faults() {
-            self.make_primary(id).await?;
-        }
-        self.begin_attack(id, Attack::of(kind))
+        self.replace_attack(id, Attack::of(find_behaviour(behaviour)?)).await
     }
 
     /// Like [`Cluster::corrupt`], with a behaviour of your own. `create` is called again each time
     /// the replica is restarted. If the behaviour attacks as the primary, call
     /// [`Cluster::make_primary`] first.
-    pub fn corrupt_with(
+    pub async fn corrupt_with(
         &mut self,
         id: u16,
         create: impl Fn() -> Box<dyn Behaviour> + Send + Sync + 'static,
     ) -> Result<(), ClusterError> {
-        self.begin_attack(id, Attack::new(None, Arc::new(create)))
+        self.replace_attack(id, Attack::new(None, Arc::new(create))).await
     }
 
     /// Makes a replica follow the protocol again. [`Cluster::shutdown`] still requires that the
     /// application has met its attack.
-    pub fn make_honest(&mut self, id: u16) -> Result<(), ClusterError> {
+    pub async fn make_honest(&mut self, id: u16) -> Result<(), ClusterError> {
+        self.await_attacks().await;
         self.faults_of(id)?.set_attack(None);
         Ok(())
     }
 
-    /// Makes a replica the primary, by restarting each primary before it as a rolling upgrade
-    /// would. All replicas must be running. Byzantine ones behave honestly meanwhile.
+    /// Makes a replica the primary of a new view, even if it was proven faulty before.
     pub async fn make_primary(&mut self, id: u16) -> Result<(), ClusterError> {
-        let _suspension = Suspension::of(&self.faults);
-        let began = Instant::now();
-        loop {
-            let status = self.wait_for(id, |status| status.active).await?;
-            let primary = status.primary;
-            if primary == id {
-                return Ok(());
-            }
-            // Its turn is skipped each time if, for example, its links are slow.
-            if began.elapsed() > TIMEOUT {
-                return Err(ClusterError::Timeout(status));
-            }
-            let is_leading = |status: &NodeStatus| status.active && status.is_primary();
-            self.wait_for(primary, is_leading).await?;
-            self.nodes[&primary].hand_over().await;
-            self.stop(primary).await?;
-            self.wait_for(id, |status| status.primary != primary).await?;
-            self.start(primary).await?;
-            self.wait_ready(primary).await?;
-        }
+        self.node(id)?;
+        self.stage().require_working(id)?;
+        self.await_attacks().await;
+        self.stage().begin_view(&[id]).await
+    }
+
+    /// Restarts a replica with another version of the service, as one step of a rolling upgrade,
+    /// and waits until it is ready. That version may be another type with the same `NAME`.
+    pub async fn upgrade<S: Service>(
+        &mut self,
+        id: u16,
+        create: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Result<(), ClusterError> {
+        self.stop(id).await?;
+        self.services[usize::from(id)] = create_service(create);
+        self.start(id).await?;
+        self.wait_ready(id).await
     }
 
     /// Starts a replica with the data that it has on disk, unless it is already running.
@@ -79,6 +74,7 @@ impl Cluster {
     /// Stops a replica in an orderly way, if it is running. A primary does not hand over its role
     /// first, so the other replicas have to replace it through a view change.
     pub async fn stop(&mut self, id: u16) -> Result<(), ClusterError> {
+        self.await_attacks().await;
         self.resume(id)?;
         let Some(node) = self.nodes.remove(&id) else { return Ok(()) };
         node.stop().await.map_err(|error| ClusterError::Node { id, error })
@@ -87,6 +83,7 @@ impl Cluster {
     /// Stops a replica in the middle of its work, like `kill -9`. After [`Cluster::start`], it
     /// recovers from whatever it had written to its disk.
     pub async fn kill(&mut self, id: u16) -> Result<(), ClusterError> {
+        self.await_attacks().await;
         let faults = self.faults_of(id)?;
         let Some(mut node) = self.nodes.remove(&id) else { return Ok(()) };
         if let Ok(error) = tokio::time::timeout(Duration::ZERO, node.ended()).await {
@@ -103,8 +100,9 @@ impl Cluster {
     }
 
     /// Freezes a replica, like `kill -STOP`. Its connections stay open, but it answers nothing.
-    pub fn pause(&self, id: u16) -> Result<(), ClusterError> {
+    pub async fn pause(&self, id: u16) -> Result<(), ClusterError> {
         self.node(id)?;
+        self.await_attacks().await;
         self.faults_of(id)?.change(|faults| faults.is_paused = true);
         Ok(())
     }
@@ -115,13 +113,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills a replica, and starts it again with an empty disk. It fetches the state from the
-    /// others, and counts as faulty until [`Cluster::wait_ready`] returns.
+    /// Kills a replica, starts it again with an empty disk, and waits until it has fetched the state
+    /// and votes again. It fails unless all other replicas are running and connected.
     pub async fn wipe(&mut self, id: u16) -> Result<(), ClusterError> {
+        self.config_path(id)?;
+        self.await_attacks().await;
+        let recovery = self.stage().begin_recovery(id)?;
         self.kill(id).await?;
         std::fs::remove_dir_all(ReplicaConfig::load(self.config_path(id)?)?.data)?;
         self.faults_of(id)?.change(|faults| faults.was_wiped = true);
-        self.start(id).await
+        self.start(id).await?;
+        self.stage().finish_recovery(recovery).await
     }
 
     /// The links between all replicas and clients.
@@ -145,9 +147,28 @@ impl Cluster {
         Ok(())
     }
 
-    fn has_no_faults(&self) -> bool {
-        let is_corrupt = |faults: &CurrentFaults| faults.attack.is_some();
-        self.working().len() == self.ids().len()
-            && !self.ids().any(|id| self.has_fault(id, is_corrupt))
+    async fn replace_attack(&mut self, id: u16, attack: Arc<Attack>) -> Result<(), ClusterError> {
+        self.node(id)?;
+        self.stage().require_working(id)?;
+        self.await_attacks().await;
+        self.stage().prepare_attack(id, attack.kind, false).await?;
+        self.begin_attack(id, attack)
+    }
+
+    /// Waits for at most five seconds until the application has met each attack that is under way.
+    ///
+    /// A quorum is enough to answer the application, so a liar may not have lied yet when the test
+    /// goes on. The other calls that cause faults do this by themselves, but those of the
+    /// [`Network`] return immediately, so call this before you cut off a liar.
+    pub async fn await_attacks(&self) {
+        for id in self.stage().running.into_iter().filter(|_| !self.allows_idle) {
+            let attack = self.witnesses[&id].faults.current().attack.clone();
+            if let Some(attack) = attack {
+                verdict::unblock(move || {
+                    verdict::await_deviation(attack.kind, || attack.met() > 0)
+                })
+                .await;
+            }
+        }
     }
 }

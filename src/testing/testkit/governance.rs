@@ -4,12 +4,15 @@ use crate::ClusterError;
 use crate::cluster::TIMEOUT;
 use quorate_admin::governance::rights::with_right;
 use quorate_admin::governance::{
-    AdminKey, GovernanceError, Planner, Proposer, Submitter, policies,
+    AdminKey, GovernanceError, Planner, Proposer, Submitter, overview, policies,
 };
 use quorate_client::internal::ClientConfig;
 use quorate_client::{Client, ClientBuilder};
+use quorate_config::paths::CONFIG;
 use quorate_config::{AccessGrant, Layout};
 use quorate_core::name::Name;
+use quorate_core::types::Span;
+use quorate_message::Parameters;
 use quorate_message::proposal::{Change, ClientChange, MAX_LIFETIME};
 use quorate_state::Policy;
 
@@ -22,10 +25,10 @@ pub struct Administrators {
 }
 
 impl Administrators {
-    /// Connects with the client of the last party.
+    /// Connects with the cluster's last client, past any controlled network.
     pub async fn connect(layout: &Layout, parties: &[Name]) -> Result<Self, ClusterError> {
-        let path = layout.clients.last().filter(|_| !parties.is_empty());
-        let config = ClientConfig::load(path.ok_or(ClusterError::NoParties)?)?;
+        let name = layout.clients.last().and_then(|path| path.file_name()).unwrap_or_default();
+        let config = ClientConfig::load(&layout.directory.join(CONFIG).join(name))?;
         let keys = layout.admins.iter().map(|path| AdminKey::load(path).map_err(refused));
         let keys = keys.collect::<Result<_, _>>()?;
         let proposer = Proposer { keys, name: None, lifetime: MAX_LIFETIME, force: false };
@@ -46,6 +49,22 @@ impl Administrators {
         let result = self.propose_right(right, parties).await;
         self.client.close().await;
         result.map_err(refused)
+    }
+
+    /// Ends the epoch, by the smallest change of a parameter that no test can notice.
+    pub(crate) async fn end_epoch(mut self) -> Result<(), ClusterError> {
+        self.proposer.force = true;
+        let Administrators { proposer, config, client, .. } = &self;
+        let submitter = Submitter { client, config, survey_timeout: None };
+        let propose = async {
+            let from = overview(client).await?.next_parameters;
+            let to = Parameters { time_tolerance: from.time_tolerance.plus(Span(1)), ..from };
+            let change = Change::SetParameters { from, to };
+            submitter.open(proposer.draft(&submitter, |_| Ok(vec![change])).await?).await
+        };
+        let result = propose.await;
+        self.client.close().await;
+        result.map(drop).map_err(refused)
     }
 
     async fn propose_right(

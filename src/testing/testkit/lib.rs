@@ -22,14 +22,14 @@
 //!
 //! | to | use |
 //! | --- | --- |
-//! | make a replica misbehave | [`ClusterBuilder::byzantine`], [`Cluster::corrupt`], [`Cluster::make_honest`] |
+//! | make a replica misbehave | [`ClusterBuilder::byzantine`], [`Cluster::corrupt`], [`Cluster::make_honest`], [`behaviours`] |
 //! | write an attack of your own | [`unstable::Behaviour`], [`ClusterBuilder::behaviour`], [`Cluster::corrupt_with`] |
 //! | crash, freeze and restart replicas | [`Cluster::kill`], [`Cluster::pause`], [`Cluster::wipe`], [`Cluster::stop`], [`Cluster::start`] |
 //! | delay and partition | [`Network`] |
 //! | change parameters and timeouts | [`ClusterBuilder::set`] |
 //! | act as several organisations | [`ClusterBuilder::parties`], [`Cluster::party`], [`Cluster::allow`] |
 //! | protect keys | [`Cluster::set_policy`], [`Cluster::require_consent`] |
-//! | run a service of your own | [`ClusterBuilder::service`] |
+//! | run a service of your own | [`ClusterBuilder::service`], [`Cluster::upgrade`] |
 //! | look inside | [`Cluster::status`], [`Cluster::wait_for`], [`Cluster::deviations`] |
 //!
 //! The guide `docs/guides/testing.md` walks through these features.
@@ -49,11 +49,13 @@ mod http;
 mod network;
 mod processes;
 mod settings;
+mod stage;
 mod temporary;
 mod verdict;
 mod witness;
 
 pub use builder::ClusterBuilder;
+pub use catalogue::behaviours;
 pub use cluster::Cluster;
 pub use error::ClusterError;
 pub use network::{Links, Network, Site};
@@ -93,10 +95,11 @@ pub mod internal {
     pub use crate::governance::Administrators;
     pub use crate::network::{Condition, RELAYED};
     pub use crate::processes::{ProcessError, Processes, existing_layout};
-    pub use crate::settings::{Setting, write_files};
+    pub use crate::settings::{Setting, default_parameters, write_files};
+    pub use crate::stage::Stage;
     pub use crate::temporary::temporary_directory;
-    pub use crate::verdict::{catch_up, find_divergence, find_idle};
-    pub use crate::witness::{Witness, WitnessAt};
+    pub use crate::verdict::{await_deviation, catch_up, find_divergence, find_idle};
+    pub use crate::witness::{Order, Witness, WitnessAt};
 
     pub mod http {
         pub use crate::http::{Response, request};

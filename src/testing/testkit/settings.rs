@@ -2,6 +2,7 @@
 
 use crate::ClusterError;
 use quorate_config::{InitOptions, Layout};
+use quorate_core::types::Span;
 use quorate_message::Parameters;
 use quorate_message::parameters::Assignment;
 use quorate_node::internal::ReplicaConfig;
@@ -23,6 +24,18 @@ const FOR_TESTS: [&str; 3] = ["scrub_interval", "segment_bytes", "tentative_thre
 pub struct Setting {
     name: String,
     value: String,
+}
+
+/// The parameters of a cluster for tests, unless a test sets others.
+pub fn default_parameters() -> Parameters {
+    Parameters {
+        // Checkpoints appear within seconds, and an epoch ends soon after a wipe (EP-16).
+        checkpoint_interval: 16,
+        window: 32,
+        // Any other pause would double each time that the same disk is wiped (EP-6).
+        recovery_spacing: Span::ZERO,
+        ..Parameters::recommended()
+    }
 }
 
 /// Writes the files of a new cluster. If two settings have the same name, the later one wins.

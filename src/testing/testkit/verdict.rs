@@ -4,7 +4,7 @@
 //! give the same answers for a while. And a test of an attack passes trivially if the byzantine
 //! replica never actually misbehaved.
 //!
-//! All functions here block.
+//! The functions here block, so asynchronous code calls them through `unblock`.
 
 use crate::witness::WitnessAt;
 use quorate_byzantine::{BehaviourKind, Trigger};
@@ -133,27 +133,32 @@ pub fn find_divergence(correct: &BTreeMap<u16, WitnessAt>) -> Result<Option<Find
     Ok(None)
 }
 
-/// Returns a finding if the application has met no deviation of a byzantine replica. `kind` is
-/// `None` for a behaviour that is not built in.
-pub fn find_idle(
-    replica: u16,
-    kind: Option<BehaviourKind>,
-    is_running: bool,
-    is_met: impl Fn() -> bool,
-) -> Option<Finding> {
+/// Gives a byzantine replica the time to react to the application's last request. Call this before
+/// anything that would keep it from doing so.
+pub fn await_deviation(kind: Option<BehaviourKind>, is_met: impl Fn() -> bool) {
     // We don't wait for behaviours that act at random or periodically. They would deviate
     // eventually, but only after the test has ended, which would prove nothing.
     let acts_by_chance = kind.is_some_and(|kind| kind.trigger == Trigger::Chance);
     let began = Instant::now();
-    while is_running && !acts_by_chance && !is_met() && began.elapsed() < PATIENCE {
+    while !acts_by_chance && !is_met() && began.elapsed() < PATIENCE {
         sleep(POLL_INTERVAL);
     }
+}
+
+/// Returns a finding if the application has met no deviation of a byzantine replica. `kind` is
+/// `None` for a behaviour that is not built in.
+pub fn find_idle(replica: u16, kind: Option<BehaviourKind>, is_met: bool) -> Option<Finding> {
     let custom = "cause a message that its `on_request`, `on_send` or `on_reply` changes";
-    (!is_met()).then(|| Finding::Idle {
+    (!is_met).then(|| Finding::Idle {
         replica,
         behaviour: kind.map(|kind| kind.name),
         trigger: kind.map_or(custom, |kind| kind.trigger.advice()),
     })
+}
+
+/// Runs a blocking function on another thread, because the nodes need the test's runtime.
+pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.expect("a verdict does not panic")
 }
 
 impl fmt::Display for Finding {
@@ -168,7 +173,7 @@ impl fmt::Display for Finding {
                 }
                 out.write_str(
                     ". Unless more than f replicas were faulty, the service is not deterministic: \
-                     look for a clock, a random number, or the order of a HashMap.",
+                     look for a clock, a random number, the order of a HashMap, or state outside the data.",
                 )
             }
             Finding::Idle { replica, behaviour, trigger } => write!(

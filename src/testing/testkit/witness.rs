@@ -1,14 +1,19 @@
-//! Keeps the recent states of a replica, so that a verdict can compare them with those of others.
+//! Keeps the recent states of a replica, so that a verdict can compare them with those of others,
+//! and passes a test's orders on to that replica.
 //!
 //! The protocol itself compares states only at checkpoints, which a short test never reaches.
 //! Copies of a state share their memory, and nothing is hashed before a verdict asks for it.
 
 use crate::admin;
+use crate::attack::{Attack, Faults};
+use crate::byzantine::ByzantineInterceptor;
+use quorate_byzantine::find_behaviour;
+use quorate_config::ConfigError;
 use quorate_core::hex::{hex, unhex};
 use quorate_core::sync::Mutex;
-use quorate_core::types::Digest;
-use quorate_node::NodeStatus;
-use quorate_node::internal::Inspector;
+use quorate_core::types::{Digest, Epoch, View};
+use quorate_node::internal::{Inspector, ReplicaConfig};
+use quorate_node::{NodeBuilder, NodeStatus};
 use quorate_replica::Replica;
 use quorate_state::{Fingerprint, State};
 use serde::de::DeserializeOwned;
@@ -30,10 +35,32 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRESS: &str = "/witness/progress";
 const DIGESTS: &str = "/witness/digests";
 const FINGERPRINT: &str = "/witness/fingerprint/";
+const ORDER: &str = "/witness/order/";
 
-/// The recent states of one replica.
+/// The recent states of one replica, and its faults.
 #[derive(Default)]
-pub struct Witness(Mutex<Seen>);
+pub struct Witness {
+    seen: Mutex<Seen>,
+    pub(crate) faults: Arc<Faults>,
+}
+
+/// What a test can tell a replica, even one in another process.
+#[derive(Serialize, Deserialize)]
+pub enum Order {
+    /// Misbehave in the named way.
+    Corrupt(String),
+    /// Behave honestly for now.
+    Suspend,
+    /// End one suspension.
+    Attack,
+    /// Call for a view, as a replica does that wants another primary.
+    Complain {
+        /// The epoch of that view.
+        epoch: u64,
+        /// Its number.
+        view: u64,
+    },
+}
 
 #[derive(Default)]
 struct Seen {
@@ -47,7 +74,7 @@ struct Seen {
     reported: BTreeMap<u64, State>,
 }
 
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Progress {
     pub(crate) executed: u64,
     /// A client may have seen results up to this sequence number. It can exceed `executed`, because
@@ -55,11 +82,25 @@ pub(crate) struct Progress {
     pub(crate) barrier: u64,
     /// The first stable checkpoint that contradicted this replica's state.
     pub(crate) diverged_at: Option<u64>,
+    pub(crate) epoch: u64,
+    pub(crate) view: u64,
+    pub(crate) primary: u16,
+    /// Whether it has entered that view, and has a key with which it may vote.
+    pub(crate) is_active: bool,
+    /// The replicas against which it has evidence from this epoch.
+    pub(crate) accused: Vec<u16>,
+}
+
+impl Progress {
+    /// Orders the views of all epochs.
+    pub(crate) fn place(&self) -> (u64, u64) {
+        (self.epoch, self.view)
+    }
 }
 
 impl Inspector for Witness {
     fn on_step(&self, replica: &Replica, status: &NodeStatus) {
-        let mut seen = self.0.lock();
+        let mut seen = self.seen.lock();
         let executed = replica.executed().0;
         if executed != seen.progress.executed {
             seen.recent.insert(executed, replica.state().clone());
@@ -67,18 +108,29 @@ impl Inspector for Witness {
                 seen.recent.pop_first();
             }
         }
-        seen.progress.executed = executed;
-        seen.progress.barrier = replica.read_barrier().unwrap_or_default().0.max(executed);
-        seen.progress.diverged_at = seen.progress.diverged_at.or(status.diverged_at);
+        seen.progress = Progress {
+            executed,
+            barrier: replica.read_barrier().unwrap_or_default().0.max(executed),
+            diverged_at: seen.progress.diverged_at.or(status.diverged_at),
+            epoch: status.epoch,
+            view: status.view,
+            primary: status.primary,
+            is_active: status.active && status.is_voting(),
+            accused: replica.evidence().iter().map(|evidence| evidence.accused().0).collect(),
+        };
     }
 
     fn page(&self, path: &str) -> Option<String> {
         let page = match path {
-            PROGRESS => serde_json::to_string(&self.0.lock().progress),
+            PROGRESS => serde_json::to_string(&self.seen.lock().progress),
             DIGESTS => serde_json::to_string(&self.report_digests()),
+            _ if path.starts_with(ORDER) => {
+                self.obey(serde_json::from_slice(&unhex(&path[ORDER.len()..])?).ok()?);
+                serde_json::to_string(&())
+            }
             _ => {
                 let seq = path.strip_prefix(FINGERPRINT)?.parse().ok()?;
-                let state = self.0.lock().reported.get(&seq)?.clone();
+                let state = self.seen.lock().reported.get(&seq)?.clone();
                 let Fingerprint(entries) = Fingerprint::of(&state);
                 let entries = entries.into_iter().map(|(key, digest)| (hex(&key), hex(&digest.0)));
                 serde_json::to_string(&Vec::from_iter(entries))
@@ -89,12 +141,39 @@ impl Inspector for Witness {
 }
 
 impl Witness {
+    /// Gives a witness to a replica that is a process of its own.
+    pub fn attach(
+        node: NodeBuilder,
+        config: &ReplicaConfig,
+        has_lied: bool,
+    ) -> Result<NodeBuilder, ConfigError> {
+        let faults = Faults::of_process(has_lied);
+        let interceptor = ByzantineInterceptor::new(Arc::clone(&faults), config, Arc::default())?;
+        let witness = Witness { seen: Mutex::default(), faults };
+        Ok(node.interceptor(interceptor).inspector(Arc::new(witness)))
+    }
+
+    fn obey(&self, order: Order) {
+        let faults = &self.faults;
+        match order {
+            Order::Corrupt(name) => faults.set_attack(find_behaviour(&name).ok().map(Attack::of)),
+            Order::Suspend => faults.change(|faults| faults.suspensions += 1),
+            // The process may have been restarted during the suspension.
+            Order::Attack => {
+                faults.change(|faults| faults.suspensions = faults.suspensions.saturating_sub(1))
+            }
+            Order::Complain { epoch, view } => {
+                faults.change(|faults| faults.complaint = Some((Epoch(epoch), View(view))));
+            }
+        }
+    }
+
     fn report_digests(&self) -> BTreeMap<u64, String> {
         // We hash a copy without holding the lock, so that the replica is not blocked meanwhile.
-        let states = self.0.lock().recent.clone();
+        let states = self.seen.lock().recent.clone();
         let digests =
             states.iter().map(|(seq, state)| (*seq, state.digest().to_string())).collect();
-        self.0.lock().reported = states;
+        self.seen.lock().reported = states;
         digests
     }
 }
@@ -110,6 +189,12 @@ pub enum WitnessAt {
 }
 
 impl WitnessAt {
+    /// Gives the replica an order, which is lost if its process is not running.
+    pub fn order(&self, order: &Order) {
+        let order = serde_json::to_vec(order).expect("our own types can be encoded");
+        self.ask::<()>(&format!("{ORDER}{}", hex(&order)));
+    }
+
     pub(crate) fn progress(&self) -> Option<Progress> {
         self.ask(PROGRESS)
     }

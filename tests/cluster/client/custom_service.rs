@@ -91,7 +91,7 @@ impl Service for Leases {
 #[tokio::test(flavor = "multi_thread")]
 async fn application_runs_its_own_service_and_client() -> TestResult {
     let parameters = Parameters { checkpoint_interval: 8, window: 32, ..Parameters::recommended() };
-    let mut cluster = Cluster::builder().parameters(parameters).service(Leases).start().await?;
+    let mut cluster = Cluster::builder().parameters(parameters).service(|| Leases).start().await?;
     let anna = TypedClient::<Leases>::new(cluster.client().await?);
     let bert = TypedClient::<Leases>::new(cluster.client().await?);
     let acquire = |duration| Operation::Acquire("leader".into(), duration);
@@ -170,7 +170,7 @@ impl Service for Notes {
 }
 
 fn notes() -> ClusterBuilder {
-    Cluster::builder().parties(["acme", "bolt", "cora", "dune"]).service(Notes)
+    Cluster::builder().parties(["acme", "bolt", "cora", "dune"]).service(|| Notes)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,5 +5,5 @@ mod cluster_script;
 #[cfg(feature = "demo")]
 pub mod demo;
 #[cfg(feature = "demo")]
-mod dev;
+pub mod dev;
 mod unoptimised;

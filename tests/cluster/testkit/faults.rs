@@ -75,9 +75,11 @@ async fn attack_on_other_replicas_counts_only_if_the_application_goes_on() -> Te
     let is_on = Arc::new(AtomicBool::new(false));
     let dropped = Arc::new(AtomicU64::new(0));
     let shared = (Arc::clone(&is_on), Arc::clone(&dropped));
-    cluster.corrupt_with(2, move || {
-        Box::new(Mute { is_on: Arc::clone(&shared.0), dropped: Arc::clone(&shared.1) })
-    })?;
+    cluster
+        .corrupt_with(2, move || {
+            Box::new(Mute { is_on: Arc::clone(&shared.0), dropped: Arc::clone(&shared.1) })
+        })
+        .await?;
     let client = cluster.key_value().await?;
     let written = client.put("price", "42").await?;
     // The replica's answer to a read follows all its messages about the write.
@@ -108,7 +110,7 @@ async fn replica_lies_only_while_it_is_corrupt() -> TestResult {
     assert_eq!(Vec::from_iter(client.wrong_answers().await.into_keys()), ["cora"]);
 
     // Without replica 3, each write needs an honest answer of the former liar.
-    cluster.make_honest(2)?;
+    cluster.make_honest(2).await?;
     cluster.kill(3).await?;
     let client = cluster.key_value().await?;
     client.put("price", "43").await?;
@@ -133,7 +135,7 @@ async fn each_attack_of_a_replica_must_be_met() -> TestResult {
 async fn paused_replica_executes_nothing_until_it_resumes() -> TestResult {
     let cluster = parties().start().await?;
     let client = cluster.key_value().await?;
-    cluster.pause(3)?;
+    cluster.pause(3).await?;
     let written = client.put("price", "42").await?;
     cluster.catch_up().await?;
     assert!(cluster.status(3).expect("it runs").executed < written.seq);
@@ -141,7 +143,7 @@ async fn paused_replica_executes_nothing_until_it_resumes() -> TestResult {
     cluster.wait_for(3, |status| status.executed >= written.seq).await?;
 
     // The verdict must not hang on a replica that is still paused.
-    cluster.pause(2)?;
+    cluster.pause(2).await?;
     Ok(cluster.shutdown().await?)
 }
 
@@ -150,7 +152,7 @@ async fn paused_replica_executes_nothing_until_it_resumes() -> TestResult {
 async fn writes_survive_killing_all_replicas_and_wiping_one() -> TestResult {
     let mut cluster = Cluster::builder().start().await?;
     cluster.key_value().await?.put("price", "42").await?;
-    cluster.pause(1)?;
+    cluster.pause(1).await?;
     for id in 0..4 {
         cluster.kill(id).await?;
     }
@@ -205,7 +207,7 @@ impl Behaviour for Swap {
 async fn own_behaviour_reorders_requests() -> TestResult {
     let mut cluster = parties().start().await?;
     cluster.allow("rw:names/", ["bolt", "cora"]).await?;
-    cluster.corrupt_with(0, || Box::new(Swap::default()))?;
+    cluster.corrupt_with(0, || Box::new(Swap::default())).await?;
     let claim = async |party| {
         let client: KeyValueClient = cluster.party(party).await.expect("a party");
         client.compare_and_set("names/shop", None, party).await.expect("a quorum")
@@ -256,9 +258,9 @@ impl Behaviour for InflateLate {
 /// All four replicas lie, or the client would show nothing of what they have sent.
 #[tokio::test]
 async fn own_behaviour_forges_and_delays_a_typed_response() -> TestResult {
-    let mut cluster = Cluster::builder().service(Balance).allow_idle().start().await?;
+    let mut cluster = Cluster::builder().service(|| Balance).allow_idle().start().await?;
     for id in 0..4 {
-        cluster.corrupt_with(id, || Box::new(InflateLate))?;
+        cluster.corrupt_with(id, || Box::new(InflateLate)).await?;
     }
     let client = TypedClient::<Balance>::new(cluster.client().await?);
     // On a slow machine, the client may give up on its read, and order the query instead.
@@ -274,8 +276,8 @@ async fn own_behaviour_forges_and_delays_a_typed_response() -> TestResult {
 #[tokio::test]
 async fn liar_that_is_paused_throughout_is_idle() -> TestResult {
     let mut cluster = parties().start().await?;
-    cluster.pause(2)?;
     cluster.corrupt(2, "client-liar").await?;
+    cluster.pause(2).await?;
     let client = cluster.key_value().await?;
     client.put("price", "42").await?;
     let verdict = cluster.shutdown().await.expect_err("it has said nothing");
@@ -296,10 +298,10 @@ impl Behaviour for Withhold {
 #[tokio::test]
 async fn attack_on_a_watch_counts_but_one_on_a_check_does_not() -> TestResult {
     let mut cluster = parties().start().await?;
-    cluster.corrupt_with(2, || Box::new(Withhold))?;
+    cluster.corrupt_with(2, || Box::new(Withhold)).await?;
     let client = cluster.key_value().await?;
     client.put("price", "42").await?;
-    client.revision().await?;
+    quorate_client::internal::order_probe(client.client()).await?;
     client.put("price", "43").await?;
     cluster.catch_up().await?;
     assert_eq!(cluster.deviations(2), 0);
@@ -332,7 +334,7 @@ async fn resumed_watch_repeats_the_events_of_an_incomplete_revision() -> TestRes
     let client = cluster.key_value().await?;
     let before = client.put("price", "42").await?.revision;
     for id in 1..4 {
-        cluster.corrupt_with(id, || Box::new(Reticent))?;
+        cluster.corrupt_with(id, || Box::new(Reticent)).await?;
     }
     let written = client.put("price", "43").await?;
     let mut watch = client.watch_after(KeyRange::all(), before);

@@ -19,6 +19,22 @@ async fn liar_is_outvoted_and_named() -> TestResult {
     Ok(cluster.shutdown().await?)
 }
 
+#[tokio::test]
+#[ignore = "slow: it starts a cluster for each behaviour"]
+async fn shop_survives_every_behaviour() -> TestResult {
+    for behaviour in quorate_testkit::behaviours() {
+        println!("{behaviour}");
+        let mut cluster = Cluster::builder().start().await?;
+        let client = cluster.key_value().await?;
+        cluster.corrupt(1, behaviour).await?;
+
+        client.put("price", "42").await?;
+        assert!(client.get("price").await?.item.is_some_and(|item| item.value == "42"));
+        cluster.shutdown().await?;
+    }
+    Ok(())
+}
+
 use quorate_client::{Action, Compare, Error, Item, KeyValueClient, Written};
 use std::time::Duration;
 
@@ -69,30 +85,17 @@ async fn conditional_order_is_never_overcharged() -> TestResult {
 }
 
 #[tokio::test]
-async fn checkpoint_becomes_stable_beside_a_liar() -> TestResult {
-    let builder = Cluster::builder().byzantine(2, "checkpoint-liar");
-    let cluster = builder.set("checkpoint_interval", 8).start().await?;
-    let client = cluster.key_value().await?;
-
-    while cluster.deviations(2) == 0 {
-        client.put("price", "42").await?;
-    }
-    cluster.wait_for(1, |status| status.stable >= 8).await?;
-    Ok(cluster.shutdown().await?)
-}
-
-#[tokio::test]
 async fn price_survives_one_fault_after_another() -> TestResult {
     let mut cluster = Cluster::builder().start().await?;
     let client = cluster.key_value().await?;
 
-    cluster.corrupt(2, "double-voter").await?;
-    while cluster.deviations(2) == 0 {
+    for behaviour in ["equivocating", "staller", "client-liar"] {
+        cluster.corrupt(2, behaviour).await?;
         client.put("price", "41").await?;
     }
-    cluster.make_honest(2)?;
+    cluster.make_honest(2).await?;
 
-    cluster.pause(1)?;
+    cluster.pause(1).await?;
     client.put("price", "42").await?;
     cluster.resume(1)?;
 

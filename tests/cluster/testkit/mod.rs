@@ -4,6 +4,8 @@ mod faults;
 mod guide;
 mod network;
 mod parties;
+#[cfg(feature = "demo")]
+mod sequences;
 mod triggers;
 mod verdicts;
 

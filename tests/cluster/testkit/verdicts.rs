@@ -6,13 +6,14 @@ use quorate_service::{Caller, Context, Data, Service, Snapshot};
 use quorate_testkit::internal::{WitnessAt, find_divergence};
 use quorate_testkit::{Cluster, ClusterError, Finding};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::task::spawn_blocking;
 
-/// A service that misbehaves in one replica, once.
-#[derive(Default)]
+/// A service that misbehaves in one replica, once. All its instances share one flag.
+#[derive(Clone, Default)]
 struct Flawed {
-    has_failed: AtomicBool,
+    has_failed: Arc<AtomicBool>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,8 +48,9 @@ impl Service for Flawed {
 }
 
 fn flawed() -> quorate_testkit::ClusterBuilder {
+    let service = Flawed::default();
     // The one failure must not hit a tentative execution, which is thrown away.
-    Cluster::builder().service(Flawed::default()).set("tentative_threshold", "1h")
+    Cluster::builder().service(move || service.clone()).set("tentative_threshold", "1h")
 }
 
 async fn execute(cluster: &Cluster, operation: Operation) -> TestResult {
@@ -198,7 +200,7 @@ async fn replicas_that_are_honest_again_are_compared() -> TestResult {
     let mut cluster = flawed().allow_idle().start().await?;
     for id in 0..4 {
         cluster.corrupt(id, "client-denier").await?;
-        cluster.make_honest(id)?;
+        cluster.make_honest(id).await?;
     }
     execute(&cluster, Operation::Diverge).await?;
     assert!(matches!(only_finding(cluster).await, Finding::Diverged { .. }));

@@ -76,7 +76,7 @@ impl Show {
         let mut audit = LedgerAudit::ledger(&self.directory, genesis, Arc::clone(&service))?;
         let filter = self.filter.to_filter();
         let output = globals.output();
-        let search = Search::new(&filter, encoding);
+        let search = Search::new(&filter, encoding, &*service);
         if output == Output::Table {
             print(&ledger_header())?;
         }

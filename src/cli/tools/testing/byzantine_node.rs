@@ -11,7 +11,6 @@ use quorate_testkit::internal::{
 };
 use serde::Serialize;
 use std::fmt;
-use std::sync::Arc;
 
 /// Run a replica that misbehaves on purpose, for tests
 ///
@@ -35,20 +34,13 @@ pub struct ByzantineNode {
 impl ByzantineNode {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let Some(name) = &self.behaviour else {
-            return globals.output().show(&Behaviours { behaviours: list_behaviours() });
+            return globals.output().show(&Behaviours { behaviours: list_behaviours(|_| true) });
         };
         let role = find_behaviour(name).map_err(Failure::usage)?;
         let config = ReplicaConfig::load(globals.config_path()?)?;
-        let keys = config.keys()?;
-        let faults = Arc::new(Faults::default());
+        let faults = Faults::of_process(true);
         faults.set_attack(Some(Attack::of(role)));
-        let interceptor = ByzantineInterceptor::new(
-            faults,
-            config.id,
-            &config.directory,
-            Arc::new(keys.identity_key),
-            Default::default(),
-        );
+        let interceptor = ByzantineInterceptor::new(faults, &config, Default::default())?;
         note!(
             "WARNING: replica {} is byzantine on purpose: {} ({})",
             config.id,

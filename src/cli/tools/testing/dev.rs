@@ -37,7 +37,7 @@ The printed 'api' is a base URL. Send the header 'Authorization: Bearer TOKEN' t
   GET /liars                     list the replicas that were caught
   GET /verdict                   tell whether replicas diverged or crashed, or an attack never happened
 
-For the list of behaviours: quorate byzantine-node --list")]
+GET /faults also lists the behaviours, as does docs/reference/behaviours.md.")]
 pub struct Dev {
     /// Number of replicas, and of parties
     #[arg(long, value_name = "N", default_value_t = MIN_REPLICAS, value_parser = clap::value_parser!(u16).range(4..=10))]

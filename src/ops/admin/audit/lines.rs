@@ -15,7 +15,7 @@ use quorate_kv::{
 use quorate_ledger::ExecutedOperation;
 use quorate_message::{Approvers, ChangeRecord};
 use quorate_receipt::{Encoding, FieldValue, Fields};
-use quorate_state::{KeyRange, State, StepCause};
+use quorate_state::{KeyRange, RawService, State, StepCause};
 use std::collections::BTreeMap;
 
 /// The fields of an operation or a result that its line shows. JSON has all of them.
@@ -77,6 +77,7 @@ impl Authors {
 pub(super) struct OperationLines<'a> {
     pub(super) executed: &'a ExecutedOperation,
     pub(super) encoding: Encoding,
+    pub(super) service: &'a dyn RawService,
     /// The keys whose changes are shown; none for all.
     pub(super) keys: Option<&'a KeyRange>,
     pub(super) authors: &'a Authors,
@@ -153,7 +154,7 @@ impl OperationLines<'_> {
     }
 
     fn of_operation(&self) -> String {
-        let described = self.encoding.describe_operation(self.executed, self.keys);
+        let described = self.encoding.describe_operation(self.executed, self.keys, self.service);
         let part = |wanted| described.0.iter().find(|(name, _)| *name == wanted);
         let what = match (part("operation"), part("result")) {
             (Some((_, operation)), Some((_, result))) => {

@@ -15,7 +15,7 @@ use quorate_ledger::{
 use quorate_message::Configuration;
 use quorate_receipt::fields;
 use quorate_receipt::{Describe, Encoding, Fields, or_else};
-use quorate_state::{KeyRange, RawSnapshot, StepCause};
+use quorate_state::{KeyRange, RawService, RawSnapshot, StepCause};
 use std::collections::VecDeque;
 
 /// The size of the held operations above which they are released without waiting for a checkpoint.
@@ -28,6 +28,7 @@ const OVERHEAD_BYTES: usize = 200;
 pub struct Search<'a> {
     filter: &'a OperationFilter,
     encoding: Encoding,
+    service: &'a dyn RawService,
     /// The matching operations that wait for their checkpoint, with the clients that they revoked.
     held: VecDeque<(ExecutedOperation, Vec<Blob>)>,
     held_bytes: usize,
@@ -53,12 +54,17 @@ enum Entry {
 }
 
 impl<'a> Search<'a> {
-    pub fn new(filter: &'a OperationFilter, encoding: Encoding) -> Search<'a> {
+    pub fn new(
+        filter: &'a OperationFilter,
+        encoding: Encoding,
+        service: &'a dyn RawService,
+    ) -> Search<'a> {
         let held = VecDeque::new();
         let released = Vec::new();
         Search {
             filter,
             encoding,
+            service,
             held,
             held_bytes: 0,
             unconfirmed: None,
@@ -101,7 +107,7 @@ impl<'a> Search<'a> {
             Entry::Described { fields, .. } => fields,
             Entry::Operation { operation, revoked, checkpoint } => self
                 .encoding
-                .describe_operation(&operation, self.filter.keys.as_ref())
+                .describe_operation(&operation, self.filter.keys.as_ref(), self.service)
                 .and_if(!revoked.is_empty(), fields! { clients_revoked_in_batch: revoked[..] })
                 .and(fields! { confirmed_by_checkpoint: or_else(&checkpoint, "none so far") }),
         })
@@ -115,6 +121,7 @@ impl<'a> Search<'a> {
                 let lines = OperationLines {
                     executed: &operation,
                     encoding: self.encoding,
+                    service: self.service,
                     keys: self.filter.keys.as_ref(),
                     authors: &self.authors,
                     revoked: &revoked,

@@ -6,7 +6,7 @@ use crate::report::{Describe, FieldValue, Fields, fields, or_else};
 use quorate_core::wire::Blob;
 use quorate_kv::{self as kv, LeaseId};
 use quorate_message::ExecutedOperation;
-use quorate_state::{KeyRange, KeyWrite, RawSnapshot, StepCause};
+use quorate_state::{KeyRange, KeyWrite, RawService, RawSnapshot, StepCause};
 
 /// How the operations and the data of a service are shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,9 +31,10 @@ impl Encoding {
         self,
         executed: &ExecutedOperation,
         keys: Option<&KeyRange>,
+        service: &dyn RawService,
     ) -> Fields {
         let ExecutedOperation { seq, index, time, cause, writes: _, change } = executed;
-        let (kind, cause) = self.describe_cause(cause);
+        let (kind, cause) = self.describe_cause(cause, service);
         let (changed_keys, other_changed_keys) = self.describe_writes(executed, keys);
         let change = change.as_ref().map(|change| fields! { change: describe_change(change) });
         fields! { kind, sequence_number: seq, index, agreed_time: time }
@@ -55,13 +56,19 @@ impl Encoding {
     }
 
     #[deny(clippy::wildcard_enum_match_arm)]
-    fn describe_cause(self, cause: &StepCause) -> (&'static str, Fields) {
+    fn describe_cause(self, cause: &StepCause, service: &dyn RawService) -> (&'static str, Fields) {
         match cause {
             StepCause::Request { client, name, key, session, number, operation, result } => {
                 let (operation, result) =
                     commands::describe(operation, result).unwrap_or_else(|| match self {
                         Encoding::Store => operations::describe(operation, result),
-                        Encoding::Bytes => (undecoded(operation), undecoded(result)),
+                        Encoding::Bytes => match service.describe(operation, result) {
+                            Some((call, outcome)) => (
+                                fields! { call: Blob::from(call.as_str()) },
+                                fields! { outcome: Blob::from(outcome.as_str()), bytes: result },
+                            ),
+                            None => (undecoded(operation), undecoded(result)),
+                        },
                     });
                 let request = fields! {
                     client,

@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn failed_operations_move_no_money() -> TestResult {
-        let mut bank = Harness::new(Bank);
+        let mut bank = Harness::new(|| Bank);
         let deposit = Deposit { to: ALICE, amount: 100 };
         assert_eq!(bank.execute(TELLER, &deposit)?, Ok(()));
         assert_eq!(bank.execute(ALICE, &deposit)?, Err(BankError::NotTheTeller));
@@ -148,7 +148,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn lying_replica_cannot_change_a_balance() -> TestResult {
-        let cluster = Cluster::builder().service(Bank).byzantine(2, "client-liar").start().await?;
+        let cluster =
+            Cluster::builder().service(|| Bank).byzantine(2, "client-liar").start().await?;
         let teller = TypedClient::<Bank>::new(cluster.client().await?);
         let alice = TypedClient::<Bank>::new(cluster.client().await?);
 

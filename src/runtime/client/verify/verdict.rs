@@ -103,7 +103,9 @@ impl<S: Service> ProvedCall<S> {
 
 impl<S: Service> fmt::Debug for ProvedCall<S> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("ProvedCall").field("client", &self.client).finish_non_exhaustive()
+        let mut fields = out.debug_struct("ProvedCall");
+        fields.field("operation", &self.operation).field("is_ok", &self.result.is_ok());
+        fields.field("client", &self.client).field("party", &self.party).finish_non_exhaustive()
     }
 }
 

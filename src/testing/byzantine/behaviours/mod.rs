@@ -145,7 +145,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!(
             "doubler",
             Proposals,
-            Proposal,
+            SeveralProposals,
             "as primary, proposes each request twice, in one batch or in two",
             primary::Doubler::default()
         ),
@@ -173,9 +173,9 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!(
             "censor",
             Proposals,
-            ProposalForFirstClient,
-            "as primary, never proposes requests of client 0",
-            Stateless(primary::censor)
+            Proposal,
+            "as primary, never proposes the requests of the first client that it hears from",
+            primary::Censor::default()
         ),
         role!(
             "stale-proposer",
@@ -496,7 +496,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!(
             "transfer-forcer",
             Checkpoints,
-            Proposal,
+            SeveralProposals,
             "as primary, leaves a backup out until it fetches the state, and then only trickles that",
             slow_source::TransferForcer::default()
         ),

@@ -2,6 +2,7 @@
 
 use super::numbers::false_number;
 use super::{Behaviour, ByzantineReplica, Delayed, Outbound};
+use crate::ClientRequest;
 use quorate_core::random::Random;
 use quorate_core::types::{
     ClientId, Digest, Instant, ReplicaId, RequestNumber, Seq, SessionId, Span, Timestamp, View,
@@ -218,14 +219,34 @@ pub(super) fn withhold(Outbound { sender, to, message }: Outbound) -> Vec<PeerMe
     }
 }
 
-pub(super) fn censor(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
-    let Some((body, batch)) = own(sender, &message) else { return vec![message] };
-    let is_censored = |item: &&BatchItem| match item {
-        BatchItem::Request(request) => request.body.client == ClientId(0),
-        BatchItem::NextKey(_) | BatchItem::TimerReport(_) => false,
-    };
-    let kept = batch.items().iter().filter(|item| !is_censored(item)).cloned().collect();
-    vec![propose(sender, body, Batch::new(batch.time(), kept))]
+/// In the simulator, which shows a behaviour no requests, the victim is client 0.
+#[derive(Default)]
+pub(super) struct Censor {
+    victim: Option<ClientId>,
+}
+
+impl Behaviour for Censor {
+    fn on_request(
+        &mut self,
+        _: &mut ByzantineReplica,
+        request: ClientRequest,
+    ) -> Vec<ClientRequest> {
+        if request.is_of_application {
+            self.victim.get_or_insert(request.body().client);
+        }
+        vec![request]
+    }
+
+    fn on_send(&mut self, Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {
+        let Some((body, batch)) = own(sender, &message) else { return vec![message] };
+        let victim = self.victim.unwrap_or(ClientId(0));
+        let is_censored = |item: &&BatchItem| match item {
+            BatchItem::Request(request) => request.body.client == victim,
+            BatchItem::NextKey(_) | BatchItem::TimerReport(_) => false,
+        };
+        let kept = batch.items().iter().filter(|item| !is_censored(item)).cloned().collect();
+        vec![propose(sender, body, Batch::new(batch.time(), kept))]
+    }
 }
 
 pub(super) fn lie_about_time(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMessage> {

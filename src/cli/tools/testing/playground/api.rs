@@ -11,7 +11,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use quorate_byzantine::find_behaviour;
+use quorate_byzantine::{BehaviourKind, find_behaviour};
 use quorate_client::Client;
 use quorate_client::internal::await_late_answers;
 use quorate_console::{ApiError, FaultReporter, MarkKind};
@@ -175,7 +175,7 @@ impl FaultRequest {
 async fn show(State(controls): State<Arc<Controls>>) -> Json<DemoReport> {
     let (replicas, guarantees) = controls.cluster.report().await;
     Json(DemoReport {
-        behaviours: list_behaviours(),
+        behaviours: list_behaviours(BehaviourKind::is_for_applications),
         replicas,
         load: controls.load.counts(),
         guarantees,
@@ -210,7 +210,9 @@ async fn change_network(
     controls: State<Arc<Controls>>,
     body: Bytes,
 ) -> Result<Json<NetworkReport>, ApiError> {
-    parse::<NetworkRequest>(&body)?.apply(&controls.cluster)?;
+    let request: NetworkRequest = parse(&body)?;
+    controls.cluster.await_attacks().await;
+    request.apply(&controls.cluster)?;
     Ok(show_network(controls).await)
 }
 
@@ -268,7 +270,7 @@ impl From<DemoError> for ApiError {
             DemoError::NoSuchReplica { .. }
             | DemoError::NoLinks
             | DemoError::NoSuchClient { .. } => ApiError::usage(error),
-            DemoError::Stopped => ApiError::refused(error),
+            DemoError::Stopped | DemoError::Cluster(_) => ApiError::refused(error),
             _ => ApiError::internal(error),
         }
     }

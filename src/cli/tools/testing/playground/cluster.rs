@@ -2,22 +2,23 @@
 
 mod verdict;
 
-use super::DemoError;
 use super::directory::{DemoDirectory, remove_directory};
 use super::guarantees::Guarantees;
+use super::{DemoError, Purpose};
 use super::{POLL_INTERVAL, TIMEOUT, wait_until};
 use quorate_byzantine::find_behaviour;
+use quorate_config::Layout;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::node_status::NodeStatus;
 use quorate_node::internal::{Dismissal, ReplicaConfig, dismiss};
 use quorate_testkit::Network;
-use quorate_testkit::internal::{Processes, admin};
+use quorate_testkit::internal::{Order, Processes, Stage, WitnessAt, admin};
 use serde::Serialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
-use tokio::task::{JoinHandle, block_in_place};
+use tokio::task::block_in_place;
 use verdict::Incidents;
 
 /// Replaces the current fault of a replica.
@@ -28,7 +29,7 @@ pub(super) enum Action {
     CutOff,
     /// Restarts the replica with an empty disk.
     Wipe,
-    /// Restarts the replica with this byzantine behaviour.
+    /// Gives the replica this byzantine behaviour.
     Corrupt(&'static str),
     Heal,
 }
@@ -61,6 +62,10 @@ pub(super) struct Cluster {
     /// The names of all clients, by their numbers.
     pub(super) clients: Vec<String>,
     pub(super) network: Arc<Network>,
+    layout: Layout,
+    purpose: Purpose,
+    /// Lets one action finish before the next one begins.
+    turn: Mutex<()>,
     state: Mutex<State>,
 }
 
@@ -78,9 +83,9 @@ struct State {
     replicas: Vec<Replica>,
     /// The number of actions so far. What was observed before the latest one is out of date.
     actions: u64,
-    /// The task that makes the latest byzantine replica the primary.
-    turns: Option<JoinHandle<()>>,
     incidents: Incidents,
+    /// No client has had the chance to send a request yet.
+    is_new: bool,
     was_unsafe: bool,
     is_stopped: bool,
 }
@@ -129,10 +134,9 @@ impl Replica {
                 "It fetches the state, and votes with a new key in the next epoch. That takes \
                  seconds, or over two minutes while another replica is down.",
             ),
-            Some(Fault::Byzantine) if self.behaviour().is_some_and(needs_primary) => Some(
-                "It misbehaves only as primary. If no other replica is faulty, the demo restarts \
-                 the primaries before it, so that it gets one turn.",
-            ),
+            Some(Fault::Byzantine) if self.behaviour().is_some_and(needs_proposals) => {
+                Some("It misbehaves only as primary, so the demo has given it one turn.")
+            }
             None if self.was_byzantine => {
                 Some("It is honest again. Signed evidence counts until Wipe gives it a new key.")
             }
@@ -169,13 +173,22 @@ impl Cluster {
             processes,
             replicas: vec![Replica::STOPPED; members.len()],
             actions: 0,
-            turns: None,
             incidents: Incidents::default(),
+            is_new: true,
             was_unsafe: false,
             is_stopped: false,
         });
         let network = Arc::clone(&directory.network);
-        let cluster = Arc::new(Cluster { committee, members, clients, network, state });
+        let cluster = Arc::new(Cluster {
+            committee,
+            members,
+            clients,
+            network,
+            layout: layout.clone(),
+            purpose: directory.purpose,
+            turn: Mutex::new(()),
+            state,
+        });
         for id in cluster.ids() {
             tokio::spawn(Arc::clone(&cluster).follow_start(id));
         }
@@ -190,8 +203,57 @@ impl Cluster {
         self.members.get(usize::from(id)).map_or("an unknown replica", |member| &member.name)
     }
 
-    /// Applies an action, and does not wait until the replica has started.
-    pub(super) async fn apply(self: &Arc<Self>, id: u16, action: Action) -> Result<(), DemoError> {
+    /// Applies an action, with the preparations that the testkit makes for it.
+    ///
+    /// A test is told if its action cannot work now. The demo goes ahead, because its user may want
+    /// to see what happens, and it shows the recovery from a wipe instead of waiting for it.
+    pub(super) async fn apply(&self, id: u16, action: Action) -> Result<(), DemoError> {
+        let _turn = self.turn.lock().await;
+        let is_test = self.purpose != Purpose::Demo;
+        if is_test && !self.state.lock().await.is_new {
+            self.await_attacks().await;
+        }
+        match action {
+            Action::Wipe if is_test => {
+                let recovery = self.stage().await.begin_recovery(id)?;
+                self.replace_fault(id, action).await?;
+                self.await_starts().await?;
+                self.stage().await.finish_recovery(recovery).await?;
+                self.state.lock().await.replicas[usize::from(id)].has_lost_disk = false;
+                Ok(())
+            }
+            Action::Corrupt(name) => {
+                let is_new = self.state.lock().await.is_new;
+                self.replace_fault(id, Action::Heal).await?;
+                self.await_starts().await?;
+                let kind = find_behaviour(name).ok();
+                let prepared = self.stage().await.prepare_attack(id, kind, is_new).await;
+                if is_test {
+                    prepared?;
+                }
+                self.replace_fault(id, action).await
+            }
+            _ => self.replace_fault(id, action).await,
+        }
+    }
+
+    /// Notes that the cluster may get requests from now on.
+    pub(super) async fn open(&self) {
+        self.state.lock().await.is_new = false;
+    }
+
+    async fn stage(&self) -> Stage<'_> {
+        let state = self.state.lock().await;
+        let latest = |id: &u16| state.replicas[usize::from(*id)].latest;
+        let running = self.ids().filter(|id| !matches!(latest(id), Action::Kill | Action::Pause));
+        let running = Vec::from_iter(running);
+        let witness = |id: &u16| (*id, WitnessAt::Address(state.processes.admin(*id)));
+        let witnesses = running.iter().map(witness).collect();
+        Stage { layout: &self.layout, network: Some(&self.network), witnesses, running }
+    }
+
+    /// Does not wait until the replica has started.
+    async fn replace_fault(&self, id: u16, action: Action) -> Result<(), DemoError> {
         let member = &self.members[usize::from(id)];
         let mut state = self.state.lock().await;
         if state.is_stopped {
@@ -204,9 +266,6 @@ impl Cluster {
         }
         block_in_place(|| state.apply(id, action, &member.data))?;
         state.was_unsafe |= !state.guarantees(self).has_safety;
-        if matches!(action, Action::Corrupt(name) if needs_primary(name)) {
-            state.turns = Some(tokio::spawn(Arc::clone(self).make_primary(id, state.actions)));
-        }
         Ok(())
     }
 
@@ -229,8 +288,7 @@ impl Cluster {
         ((0..).zip(&state.replicas).map(report).collect(), state.guarantees(self))
     }
 
-    /// Waits until each replica that was started answers, and one that misbehaves only as primary
-    /// has become that.
+    /// Waits until each replica that was started answers.
     pub(super) async fn await_starts(&self) -> Result<(), DemoError> {
         let starts = async {
             while self.state.lock().await.is_starting()? {
@@ -322,39 +380,6 @@ impl Cluster {
             }
         }
     }
-
-    /// Restarts each primary gracefully (VC-21), until a replica's turn begins. Ends with the next
-    /// action, and does nothing if another replica is faulty or cannot be reached.
-    async fn make_primary(self: Arc<Self>, id: u16, actions: u64) {
-        let size = self.members.len() as u64;
-        let turns = async {
-            let mut goal = None;
-            loop {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                let status = self.settled_status().await.ok()?;
-                let mut state = self.state.lock().await;
-                let is_split =
-                    self.network.in_quorum(self.ids().collect(), self.members.len()).is_empty();
-                if state.actions != actions || is_split || state.guarantees(&self).faulty > 1 {
-                    return None;
-                }
-                let Some(NodeStatus { epoch, view, primary, .. }) = status else { continue };
-                let views_ahead = (u64::from(id) + size - u64::from(primary)) % size;
-                let goal = *goal.get_or_insert((epoch, view + views_ahead));
-                if (epoch, view) < goal {
-                    block_in_place(|| state.processes.terminate(primary));
-                    block_in_place(|| state.start(primary)).ok()?;
-                }
-                // The replicas may never settle in that view: some behaviours withhold the
-                // new-view.
-                if (epoch, view + 1) >= goal {
-                    return Some(());
-                }
-            }
-        };
-        // Otherwise the replica gets its turn when the terms before it end.
-        let _ = tokio::time::timeout(TIMEOUT, turns).await;
-    }
 }
 
 impl State {
@@ -362,18 +387,12 @@ impl State {
         // An action also restarts a process that has ended.
         let _ = self.require_alive(id);
         let replica = &mut self.replicas[usize::from(id)];
-        let must_stop = matches!(action, Action::Kill | Action::Wipe | Action::Corrupt(_));
-        if matches!(action, Action::Corrupt(name) if needs_primary(name)) {
-            // A primary hands over first, so that its next turn is known to be a later one.
-            self.processes.resume(id);
-            self.processes.terminate(id);
-        }
+        let must_stop = matches!(action, Action::Kill | Action::Wipe);
         if must_stop || replica.behaviour().is_some() {
             self.processes.kill(id);
             replica.latest = Action::Kill;
             replica.is_starting = false;
         }
-        self.processes.make_honest(id);
         match action {
             Action::Wipe => {
                 replica.has_lost_disk = true;
@@ -383,7 +402,8 @@ impl State {
             Action::Corrupt(behaviour) => {
                 replica.was_byzantine = true;
                 self.incidents.begin_attack(id, behaviour, &self.processes);
-                self.processes.make_byzantine(id, behaviour);
+                let witness = WitnessAt::Address(self.processes.admin(id));
+                witness.order(&Order::Corrupt(behaviour.to_owned()));
             }
             Action::Kill | Action::Pause | Action::CutOff | Action::Heal => {}
         }
@@ -408,14 +428,14 @@ impl State {
         if self.processes.process(id).is_none() {
             let mut arguments = vec!["--witness"];
             arguments.extend(replica.has_lost_disk.then_some("--recover"));
+            arguments.extend(self.incidents.has_attacked(id).then_some("--has-lied"));
             self.processes.start_with(id, &arguments)?;
             replica.is_starting = true;
         }
         Ok(())
     }
 
-    /// Whether a replica has not answered yet, or waits for its turn. Fails if one has ended
-    /// instead.
+    /// Whether a replica has not answered yet. Fails if one has ended instead.
     fn is_starting(&mut self) -> Result<bool, DemoError> {
         let starting: Vec<u16> = (0..)
             .zip(&self.replicas)
@@ -423,7 +443,7 @@ impl State {
             .map(|(id, _)| id)
             .collect();
         starting.iter().try_for_each(|id| self.require_alive(*id))?;
-        Ok(!starting.is_empty() || self.turns.as_ref().is_some_and(|turns| !turns.is_finished()))
+        Ok(!starting.is_empty())
     }
 
     /// Fails once for a process that has ended by itself. From then on it counts as killed.
@@ -455,6 +475,6 @@ impl State {
     }
 }
 
-fn needs_primary(behaviour: &str) -> bool {
-    find_behaviour(behaviour).is_ok_and(|behaviour| behaviour.trigger.needs_primary())
+fn needs_proposals(behaviour: &str) -> bool {
+    find_behaviour(behaviour).is_ok_and(|behaviour| behaviour.trigger.needs_proposals())
 }

@@ -7,10 +7,8 @@ use super::{DemoError, DemoOptions, Purpose};
 use quorate_config::paths::{CONFIG, KEYS};
 use quorate_config::{AccessGrant, ClusterFile, InitOptions, Layout, Ports, TRIAL_PARTIES, ports};
 use quorate_core::name::Name;
-use quorate_core::types::Span;
-use quorate_message::Parameters;
 use quorate_testkit::Network;
-use quorate_testkit::internal::{RELAYED, write_files};
+use quorate_testkit::internal::{RELAYED, default_parameters, write_files};
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -53,7 +51,7 @@ pub(super) struct DemoDirectory {
     pub(super) console_client: PathBuf,
     pub(super) file: ClusterFile,
     pub(super) network: Arc<Network>,
-    purpose: Purpose,
+    pub(super) purpose: Purpose,
     _temporary: Option<TempDir>,
     _lock: File,
 }
@@ -74,7 +72,7 @@ impl DemoDirectory {
             replicas,
             clients: 1,
             ports: Ports::Given(ports::free(replicas.into())),
-            parameters: parameters(),
+            parameters: default_parameters(),
             ..InitOptions::default()
         };
         let mut options = options.with_trial_parties()?;
@@ -131,17 +129,6 @@ pub fn find_replica(name: &str, replicas: u16) -> Result<u16, DemoError> {
         name: name.to_owned(),
         parties: parties.map(|(_, party)| party.to_owned()).collect(),
     })
-}
-
-fn parameters() -> Parameters {
-    Parameters {
-        // Checkpoints appear within seconds, and an epoch ends soon after a wipe (EP-16).
-        checkpoint_interval: 16,
-        window: 32,
-        // The same disk can be wiped again immediately, although this doubles each time (EP-6).
-        recovery_spacing: Span::milliseconds(10),
-        ..Parameters::recommended()
-    }
 }
 
 /// Creates a private directory, and deletes those that killed processes of this user have left.

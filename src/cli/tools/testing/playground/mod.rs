@@ -148,23 +148,20 @@ impl Demo {
         byzantine: &[(u16, String)],
         addresses: Addresses,
     ) -> Result<Servers, DemoError> {
-        for id in self.cluster.ids().filter(|id| byzantine.iter().all(|(liar, _)| liar != id)) {
+        for id in self.cluster.ids() {
             self.cluster.apply(id, Action::Heal).await?;
         }
-        // They come last, because any later action would cancel a liar's turn as the primary.
+        self.cluster.await_starts().await?;
+        self.cluster.settle().await?;
         for (id, behaviour) in byzantine {
             self.cluster.apply(*id, Action::Corrupt(find_behaviour(behaviour)?.name)).await?;
-        }
-        self.cluster.await_starts().await?;
-        // A liar may hide from its peers.
-        if byzantine.is_empty() {
-            self.cluster.settle().await?;
         }
         self.serve(addresses).await
     }
 
     async fn serve(&self, addresses: Addresses) -> Result<Servers, DemoError> {
         let Demo { directory, cluster, .. } = self;
+        cluster.open().await;
         let hosts = &addresses.hosts;
         let (gateway, client) =
             self.start_gateway(DemoClient::User, addresses.gateway, hosts).await?;
@@ -236,7 +233,7 @@ impl Demo {
         Ok((address, client.client().clone()))
     }
 
-    /// Restarts a replica with a byzantine behaviour.
+    /// Gives a replica a byzantine behaviour.
     pub async fn corrupt(
         &self,
         servers: &Servers,

@@ -1,11 +1,11 @@
 //! Gives the testkit's verdict on a cluster of processes.
 
-use super::{Action, Cluster};
+use super::Cluster;
 use crate::tools::testing::playground::DemoError;
 use quorate_byzantine::find_behaviour;
 use quorate_testkit::Finding;
 use quorate_testkit::internal::{
-    ProcessError, Processes, WitnessAt, catch_up, find_divergence, find_idle,
+    ProcessError, Processes, WitnessAt, await_deviation, catch_up, find_divergence, find_idle,
 };
 use std::collections::BTreeMap;
 use tokio::task::block_in_place;
@@ -31,6 +31,10 @@ impl Incidents {
         self.attacks.push(Attack { replica: id, behaviour, met_earlier });
     }
 
+    pub(super) fn has_attacked(&self, id: u16) -> bool {
+        self.attacks.iter().any(|attack| attack.replica == id)
+    }
+
     pub(super) fn add_crash(&mut self, replica: u16, error: &ProcessError) {
         self.crashes.push(Finding::Crashed { replica, cause: error.to_string() });
     }
@@ -39,29 +43,39 @@ impl Incidents {
         self.attacks.iter().enumerate().filter_map(|(index, attack)| {
             let id = attack.replica;
             let next = self.attacks[index + 1..].iter().find(|later| later.replica == id);
-            let met = || match next {
-                Some(next) => next.met_earlier,
-                None => processes.attacks_met(id),
-            };
-            let is_running = next.is_none() && processes.behaviour(id).is_some();
-            let kind = find_behaviour(attack.behaviour).ok();
-            find_idle(id, kind, is_running, || met() > attack.met_earlier)
+            let met = next.map_or_else(|| processes.attacks_met(id), |next| next.met_earlier);
+            find_idle(id, find_behaviour(attack.behaviour).ok(), met > attack.met_earlier)
         })
     }
 }
 
 impl Cluster {
+    /// Lets the application meet each attack that is under way, before anything can spoil that.
+    pub(crate) async fn await_attacks(&self) {
+        let state = self.state.lock().await;
+        for id in self.ids().filter(|id| state.replicas[usize::from(*id)].behaviour().is_some()) {
+            if let Some(attack) =
+                state.incidents.attacks.iter().rfind(|attack| attack.replica == id)
+            {
+                let is_met = || state.processes.attacks_met(id) > attack.met_earlier;
+                block_in_place(|| await_deviation(find_behaviour(attack.behaviour).ok(), is_met));
+            }
+        }
+    }
+
     /// Judges everything since the start. The cluster keeps running.
     pub(crate) async fn judge(
         &self,
         allows_idle: bool,
         allows_divergence: bool,
     ) -> Result<Vec<Finding>, DemoError> {
-        let mut state = self.state.lock().await;
-        for id in self.ids() {
-            // This records a crash.
-            let _ = state.require_alive(id);
+        if !allows_idle {
+            self.await_attacks().await;
         }
+        // This records any crashes.
+        self.report().await;
+        let stage = self.stage().await;
+        let state = self.state.lock().await;
         let mut findings = state.incidents.crashes.clone();
         if !allows_idle {
             block_in_place(|| findings.extend(state.incidents.find_idle(&state.processes)));
@@ -72,15 +86,12 @@ impl Cluster {
 
         // Killed and paused replicas cannot show their states.
         let replica = |id: &u16| state.replicas[usize::from(*id)];
-        let is_running = |id: &u16| !matches!(replica(id).latest, Action::Kill | Action::Pause);
-        let running = Vec::from_iter(self.ids().filter(is_running));
-        let working = self.network.in_quorum(running.clone(), self.committee.quorum());
         let correct_among = |ids: Vec<u16>| -> BTreeMap<u16, WitnessAt> {
             let correct = ids.into_iter().filter(|id| replica(id).behaviour().is_none());
-            correct.map(|id| (id, WitnessAt::Address(state.processes.admin(id)))).collect()
+            correct.map(|id| (id, stage.witnesses[&id].clone())).collect()
         };
-        let working = correct_among(working);
-        let running = correct_among(running);
+        let working = correct_among(stage.working());
+        let running = correct_among(stage.running.clone());
 
         // A replica may hang, and other requests must not wait for it.
         drop(state);
