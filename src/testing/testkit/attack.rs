@@ -178,10 +178,16 @@ impl Audience {
         for item in batch.items() {
             if let BatchItem::Request(request) = item {
                 self.on_request(&request.body, state);
-                if self.has_sent(&request.body) {
-                    self.remember(batch.digest());
-                }
             }
+        }
+        self.remember_batch(batch);
+    }
+
+    /// A primary may also propose a request that it has received before its attack began.
+    pub(crate) fn remember_batch(&mut self, batch: &Batch) {
+        let is_sent = |item: &BatchItem| matches!(item, BatchItem::Request(request) if self.has_sent(&request.body));
+        if batch.items().iter().any(is_sent) {
+            self.remember(batch.digest());
         }
     }
 
@@ -211,8 +217,8 @@ impl Audience {
         }
     }
 
-    /// Notes a deviation that is not an answer to a client. If it has changed a vote, `batch` is the
-    /// one that a correct replica would have voted for.
+    /// Notes a deviation that is not an answer to a client. If it has changed a proposal or a vote,
+    /// `batch` is the one that a correct replica would have named.
     pub(crate) fn on_deviation(&mut self, batch: Option<Digest>) {
         if self.awaited.is_some() || batch.is_some_and(|digest| self.knows(digest)) {
             self.met += 1;

@@ -327,6 +327,11 @@ impl Sender {
             let sent: Vec<String> = sent.iter().map(describe_message).collect();
             let honest = describe_message(&message);
             let batch = match &message {
+                PeerMessage::Propose(_, Some(batch)) => {
+                    let role = self.role.as_mut().expect("it is byzantine");
+                    role.audience.remember_batch(batch);
+                    Some(batch.digest())
+                }
                 PeerMessage::Prepare(vote) => Some(vote.body.digest),
                 PeerMessage::Commit(vote) => Some(vote.body.digest),
                 _ => None,
