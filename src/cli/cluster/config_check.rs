@@ -1,6 +1,7 @@
 //! `quorate config check`: validates configuration files.
 
 use crate::Failure;
+use crate::files::printable;
 use crate::globals::Globals;
 use clap::Args;
 use quorate_client::internal::ClientConfig;
@@ -16,7 +17,8 @@ use std::path::{Path, PathBuf};
 /// Validate configuration files
 ///
 /// Checks each file and the files that it references, including private keys. Warns of valid
-/// settings that are probably mistakes.
+/// settings that are probably mistakes. Of several copies of a cluster file, one must continue all
+/// others, and the command names that one.
 #[derive(Args)]
 #[command(after_help = "Examples:
   quorate config check demo/config/*.toml
@@ -32,9 +34,12 @@ pub struct Check {
 impl Check {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
         let files = Vec::from_iter(self.files.iter().map(|path| CheckedFile::new(path)));
-        let problem = describe_mixed_clusters(&files);
+        let problem = describe_mixed_clusters(&files).or_else(|| describe_contradiction(&files));
         let problems = files.iter().flat_map(|file| &file.problem).chain(&problem).count();
-        globals.output().show(&Report { valid: problems == 0, files, problem })?;
+        let has_copies = problems == 0 && copies_in(&files).count() > 1;
+        let latest = copies_in(&files).max_by_key(|(_, copy)| copy.epoch_proofs.len());
+        let latest = latest.filter(|_| has_copies).map(|(name, _)| name.to_owned());
+        globals.output().show(&Report { valid: problems == 0, files, problem, latest })?;
         match problems {
             0 => Ok(()),
             1 => Err(Failure::local("found 1 problem").beside_answer()),
@@ -49,6 +54,8 @@ struct Report {
     files: Vec<CheckedFile>,
     /// Why the files do not fit together.
     problem: Option<String>,
+    /// The copy of the cluster file that continues all others, if there are several.
+    latest: Option<String>,
 }
 
 /// Has either a cluster and a description, or a problem.
@@ -59,11 +66,13 @@ struct CheckedFile {
     description: Option<String>,
     problem: Option<String>,
     warnings: Vec<ConfigWarning>,
+    #[serde(skip)]
+    copy: Option<ClusterFile>,
 }
 
 impl CheckedFile {
     fn new(path: &Path) -> CheckedFile {
-        let mut checked = CheckedFile { file: path.display().to_string(), ..Default::default() };
+        let mut checked = CheckedFile { file: printable(path), ..Default::default() };
         match checked.load(path) {
             Ok((id, text)) => {
                 (checked.cluster, checked.description) = (Some(id.0.to_string()), Some(text))
@@ -79,7 +88,8 @@ impl CheckedFile {
             ConfigKind::Cluster => {
                 let file = ClusterFile::load(path)?;
                 self.warnings = file.warnings();
-                Ok((file.id(), describe_cluster(&file)))
+                let file = self.copy.insert(file);
+                Ok((file.id(), describe_cluster(file)))
             }
             ConfigKind::Replica => {
                 let config = ReplicaConfig::load(path)?;
@@ -112,6 +122,12 @@ impl fmt::Display for Report {
             }
             warnings.iter().try_for_each(|warning| writeln!(out, "  warning: {warning}"))?;
         }
+        if let Some(latest) = &self.latest {
+            writeln!(
+                out,
+                "The copies agree, and none is later than this one, so use it: {latest}"
+            )?;
+        }
         self.problem.iter().try_for_each(|problem| writeln!(out, "{problem}"))
     }
 }
@@ -123,6 +139,21 @@ fn describe_mixed_clusters(files: &[CheckedFile]) -> Option<String> {
     Some(format!(
         "{} and {} belong to different clusters and cannot connect: use the same cluster.toml for both",
         first.file, other.file
+    ))
+}
+
+fn copies_in(files: &[CheckedFile]) -> impl Iterator<Item = (&str, &ClusterFile)> {
+    files.iter().filter_map(|file| Some((file.file.as_str(), file.copy.as_ref()?)))
+}
+
+/// Old keys can make up any number of epochs (EP-9), so the higher epoch says nothing by itself.
+fn describe_contradiction(files: &[CheckedFile]) -> Option<String> {
+    let (latest_name, latest) = copies_in(files).max_by_key(|(_, copy)| copy.epoch_proofs.len())?;
+    let (name, _) = copies_in(files)
+        .find(|(_, copy)| latest.require_same_history(&copy.epoch_proofs).is_err())?;
+    Some(format!(
+        "{name} and {latest_name} contradict each other, so one of them is FORGED: use neither, tell all \
+         parties, and ask two others for their copies"
     ))
 }
 

@@ -1,20 +1,29 @@
 //! `quorate config show` and `quorate config set`: the parameters of a running cluster.
 
 use super::proposing::{Proposing, query_overview};
-use crate::Failure;
 use crate::globals::Globals;
+use crate::{Failure, files};
 use clap::Subcommand;
+use quorate_client::internal::{KnownEpochs, learn_current_epoch};
+use quorate_config::ClusterFile;
 use quorate_core::types::Epoch;
 use quorate_message::Parameters;
 use quorate_message::parameters::Assignment;
 use serde::Serialize;
+use std::path::{Path, PathBuf};
 
 #[derive(Subcommand)]
 pub enum Command {
     /// Print the parameters of the running cluster, in the form that 'config set' accepts
     #[command(after_help = "Examples:
-  quorate config show")]
-    Show,
+  quorate config show
+  quorate config show --save-cluster-file for-auditor.toml")]
+    Show {
+        /// Instead, write a copy of the cluster file that has every epoch up to the present, for
+        /// somebody who checks receipts or ledgers
+        #[arg(long, value_name = "FILE")]
+        save_cluster_file: Option<PathBuf>,
+    },
     /// Propose to change parameters of the running cluster
     ///
     /// Parameters are the settings that all replicas must agree on, and 'quorate config show' lists
@@ -41,12 +50,28 @@ struct ShownParameters {
 impl Command {
     pub fn run(self, globals: &Globals) -> Result<(), Failure> {
         match self {
-            Command::Show => show(globals),
+            Command::Show { save_cluster_file: Some(path) } => save_cluster_file(globals, &path),
+            Command::Show { save_cluster_file: None } => show(globals),
             Command::Set { assignments, proposing } => {
                 proposing.run(globals, |planner| planner.set_parameters(&assignments))
             }
         }
     }
+}
+
+/// A client's own file is not enough, because it silently stays behind if it is read-only.
+fn save_cluster_file(globals: &Globals, path: &Path) -> Result<(), Failure> {
+    files::require_new(path)?;
+    let known = globals.with_client(async |client| {
+        learn_current_epoch(client).await?;
+        Ok(KnownEpochs::of(client).await?)
+    })?;
+    let file = ClusterFile { epoch_proofs: known.proofs, ..globals.config()?.cluster };
+    files::write_new(path, file.to_text().as_bytes())?;
+    let text = format!("Wrote {}, which proves {}.\n", path.display(), file.describe_epoch());
+    globals
+        .output()
+        .print(&text, &serde_json::json!({ "file": path, "epoch": file.epoch_proofs.len() }))
 }
 
 fn show(globals: &Globals) -> Result<(), Failure> {

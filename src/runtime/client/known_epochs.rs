@@ -50,7 +50,8 @@ fn empty_page() -> Blob {
 /// The genesis, and the proofs of all epochs that a client has followed.
 pub struct KnownEpochs {
     genesis: Arc<VerifiedGenesis>,
-    proofs: Vec<EpochProof>,
+    /// From epoch 1 on.
+    pub proofs: Vec<EpochProof>,
 }
 
 impl KnownEpochs {

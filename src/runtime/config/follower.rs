@@ -108,7 +108,7 @@ pub fn install_epochs(
 
 impl ClusterFile {
     /// Requires that the file and these proofs agree on all epochs that both have.
-    pub(crate) fn require_same_history(&self, proofs: &[EpochProof]) -> Result<(), InstallError> {
+    pub fn require_same_history(&self, proofs: &[EpochProof]) -> Result<(), InstallError> {
         let mut both = self.epoch_proofs.iter().zip(proofs);
         let is_same = both.all(|(saved, given)| saved.has_checkpoint(&given.certificate));
         if is_same { Ok(()) } else { Err(InstallError::Fork) }
