@@ -1321,10 +1321,7 @@ def list_unproven(proven, effects, question, change):
             )
     is_executed = effects.request and effects.request.status == "executed"
     if is_executed or (history and any(line.parties for line in history.changes)):
-        yield "signatures_of_the_parties", (
-            "The replicas attest the consent. Only a ledger has the consenting parties' own signatures, "
-            "so ask for one if you suspect that a quorum of the replicas has conspired."
-        )
+        yield "signatures_of_the_parties", "The replicas vouch for the consent. Only a ledger has the parties' own signatures."
     if history and history.has_gap and change is None:
         yield "gaps", (
             "A gap may hide changes that fewer than two parties consented to, "
@@ -1336,15 +1333,11 @@ def list_unproven(proven, effects, question, change):
             "For anything later, ask the restored cluster."
         )
     if proven.epoch_end is None:
-        yield "later_epochs", (
-            "If the replicas have changed their keys since your cluster file was written, a quorum that kept its old keys "
-            "could have signed this. So use a current cluster file, from a party that you rely on."
-        )
+        yield "later_epochs", "An outdated cluster file would accept a forgery with old keys."
     else:
         yield "time_of_signing", (
-            "The epoch of these signatures has ended, which is normal after any change of keys or members. A quorum that kept "
-            "its old keys could still sign for that epoch. If you need to rule that out, ask for a new file, or for a ledger "
-            "that reaches into the current epoch."
+            "The replicas have since replaced the keys that signed this, which is normal. But somebody who has collected "
+            "enough old keys could have forged it. To rule that out, ask for a new file."
         )
 
 

@@ -4,13 +4,13 @@ use crate::globals::Globals;
 use crate::{Exit, Failure, files};
 use clap::{ArgAction, Args};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quorate_admin::audit::{AuditError, ListAudit, Totals};
+use quorate_admin::audit::AuditError;
 use quorate_client::internal::ClientConfig;
 use quorate_config::{ClusterFile, ConfigError};
 use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::name::Name;
 use quorate_core::panic_guard::catch_panic;
-use quorate_ledger::{FileError, LedgerAudit};
+use quorate_ledger::{FileError, LedgerAudit, ReplayEvent};
 use quorate_message::VerifiedGenesis;
 use quorate_receipt::VerifyError;
 use std::fmt::Display;
@@ -112,7 +112,7 @@ fn with_most_epochs(
     if known.with_epoch_proofs(given.epoch_proofs.clone(), Ed25519).is_err() {
         return Err(Failure::not_verified(format!(
             "{} contradicts the epochs that your configuration knows, so one of them is forged: omit \
-             --cluster, and compare the epoch's id from 'quorate config check' with the parties",
+             --cluster, and tell the parties",
             files::printable(given_path)
         )));
     }
@@ -134,18 +134,14 @@ pub fn configuration(globals: &Globals, missing: &str) -> Result<ClientConfig, F
 /// Verifies all records, with a progress bar.
 pub fn verify_all(
     audit: &mut LedgerAudit,
-    mut list: Option<&mut ListAudit>,
-) -> Result<Totals, AuditError> {
+    mut on_event: impl FnMut(&ReplayEvent, &LedgerAudit) -> Result<(), AuditError>,
+) -> Result<(), AuditError> {
     let bar = progress_bar(audit.total_bytes());
-    let mut totals = Totals::default();
     while let Some(event) = audit.next_event()? {
-        totals.count(&event);
-        if let Some(list) = &mut list {
-            list.add(&event, audit)?;
-        }
+        on_event(&event, audit)?;
         bar.set_position(audit.bytes_read());
     }
-    Ok(totals)
+    Ok(())
 }
 
 impl From<AuditError> for Failure {

@@ -145,17 +145,14 @@ const RESTORE: &str = "Any value, consent or client may come from the restored s
     the parties whether each has rebuilt that state itself, or check the\n\
     old cluster's ledger.";
 
-const ENDED_EPOCH: &str = "The epoch of these signatures has ended, which is normal after any\n\
-    change of keys or members. A quorum that kept its old keys could still\n\
-    sign for that epoch. If you need to rule that out, ask for a new file,\n\
-    or for a ledger that reaches into the current epoch.";
+const ENDED_EPOCH: &str = "The replicas have since replaced the keys that signed this, which is\n\
+    normal. But somebody who has collected enough old keys could have\n\
+    forged it. To rule that out, ask for a new file.";
 
 const REPLACED: &str = "A restored cluster has replaced this one, and has kept each operation\n\
     that you were shown. For anything later, ask the restored cluster.";
 
-const LATER_EPOCHS: &str = "If the replicas have changed their keys since your cluster file was\n\
-    written, a quorum that kept its old keys could have signed this. So\n\
-    use a current cluster file, from a party that you rely on.";
+const LATER_EPOCHS: &str = "An outdated cluster file would accept a forgery with old keys.";
 
 impl Report {
     pub fn new(kind: &'static str, proven: Fields, not_proven: Fields) -> Report {

@@ -88,9 +88,8 @@ const MAY_BE_UNDONE: &str = "This change passes even if a later one has undone i
 const ANY_OPERATION: &str = "The receipt of any such operation passes, so read below which one\n\
     this is. To check a key, ask a more specific question.";
 
-const ATTESTED_CONSENT: &str = "The replicas attest the consent. Only a ledger has the consenting\n\
-    parties' own signatures, so ask for one if you suspect that a quorum\n\
-    of the replicas has conspired.";
+const ATTESTED_CONSENT: &str = "The replicas vouch for the consent. Only a ledger has the parties'\n\
+    own signatures.";
 
 const GAPS: &str = "A gap may hide changes that fewer than two parties consented to, and\n\
     any change from before protocol version 4. A ledger shows them.";

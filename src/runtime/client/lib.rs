@@ -140,7 +140,7 @@ pub mod internal {
     pub use crate::known_epochs::{KnownEpochs, follow_epochs, learn_current_epoch};
     pub use crate::lease::QueueEntry;
     #[cfg(feature = "ledger")]
-    pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot};
+    pub use crate::ledger::{Pace, SavedSnapshot, save_snapshot, write_snapshot};
     #[cfg(feature = "metrics")]
     pub use crate::metrics::ReplicaMetrics;
     pub use crate::raw::{

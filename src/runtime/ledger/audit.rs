@@ -1,12 +1,15 @@
 //! Verifies a snapshot or ledger on disk, record by record.
 
 use crate::coverage::{BatchStatus, Coverage};
-use crate::directory::DirectoryReader;
+use crate::directory::{self, DirectoryReader};
 use crate::file::{self, FileError};
 use crate::format::LedgerFileKind;
+use crate::joined::{self, Joined};
 use crate::order::RecordOrder;
 use crate::prefetch::{self, Cached, Fetched, Group, Input};
+use crate::restore::InputFile;
 use crate::{LedgerRecord, Replay, ReplayEvent};
+use quorate_core::types::Seq;
 use quorate_execution::Executor;
 use quorate_message::VerifiedGenesis;
 use quorate_state::RawService;
@@ -52,6 +55,35 @@ impl LedgerAudit {
         let reader = DirectoryReader::open(path, genesis.cluster())?;
         let bytes = reader.total_bytes();
         LedgerAudit::start(Input::Ledger(reader), LedgerFileKind::Ledger, bytes, genesis, service)
+    }
+
+    /// Opens all ledgers in these directories as one history. With a snapshot, that history begins
+    /// at its state, whose number is returned, and earlier batches are not even verified.
+    pub fn history(
+        directories: &[PathBuf],
+        snapshot: Option<&Path>,
+        genesis: Arc<VerifiedGenesis>,
+        service: Arc<dyn RawService>,
+    ) -> Result<(LedgerAudit, Option<Seq>), FileError> {
+        let cluster = genesis.cluster();
+        let mut paths = Vec::from_iter(snapshot.map(Path::to_owned));
+        for parent in directories {
+            paths.extend(directory::names_in(parent)?.iter().map(|name| parent.join(name)));
+        }
+        if let ([only], None, 1) = (directories, snapshot, paths.len()) {
+            return Ok((LedgerAudit::ledger(only, genesis, service)?, None));
+        }
+        let start = snapshot.map(|path| {
+            // This refuses a directory, whose sender would choose where it begins.
+            file::open(path, cluster, false)?;
+            joined::start_of(InputFile::open(path, cluster)?)
+        });
+        let start = start.transpose()?;
+        let files = paths.iter().map(|path| InputFile::open(path, cluster));
+        let files: Vec<InputFile> = files.collect::<Result<_, _>>()?;
+        let bytes = files.iter().map(|file| file.total_bytes).sum();
+        let input = Input::Joined(Joined::new(files, start.unwrap_or_default()));
+        Ok((LedgerAudit::start(input, LedgerFileKind::Ledger, bytes, genesis, service)?, start))
     }
 
     fn start(

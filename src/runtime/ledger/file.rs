@@ -3,6 +3,7 @@
 use crate::ReplayError;
 use crate::format::{FormatError, LedgerFileKind, RecordReader};
 use quorate_core::crypto::ClusterId;
+use quorate_core::types::Seq;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -13,9 +14,9 @@ pub(crate) const BUFFER_BYTES: usize = 256 << 10;
 
 pub(crate) type FileReader = RecordReader<BufReader<File>>;
 
-/// A problem with a file or directory.
+/// A problem with a file or directory. Its sender may have chosen a name that looks like a verdict.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {problem}", path.display())]
+#[error("{}: {problem}", path.display().to_string().replace('\n', "\\n"))]
 pub struct FileError {
     pub path: PathBuf,
     pub problem: FileProblem,
@@ -53,6 +54,11 @@ pub enum FileProblem {
          batches: the file is forged"
     )]
     Misplaced,
+    #[error(
+        "this differs from another input at number {0}, so one is forged or the history has a fork: \
+         verify each alone, and then run 'quorate ledger compare'"
+    )]
+    Differs(Seq),
     #[error("another process appends to this ledger: stop it, or choose another directory")]
     Locked,
 }

@@ -15,6 +15,7 @@ mod coverage;
 pub mod directory;
 mod file;
 pub mod format;
+mod joined;
 mod order;
 mod prefetch;
 mod replay;

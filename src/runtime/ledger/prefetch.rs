@@ -6,6 +6,7 @@
 use crate::LedgerRecord;
 use crate::directory::DirectoryReader;
 use crate::file::{FileError, FileReader};
+use crate::joined::Joined;
 use quorate_core::crypto::{Check, Ed25519, Scheme};
 use quorate_core::sync::Mutex;
 use quorate_message::{ActiveEpoch, Proposed, Verifier};
@@ -63,6 +64,7 @@ impl Scheme for Collector {
 pub(crate) enum Input {
     Snapshot(PathBuf, FileReader),
     Ledger(DirectoryReader),
+    Joined(Joined),
 }
 
 impl Input {
@@ -72,6 +74,7 @@ impl Input {
                 reader.read().map_err(|error| FileError::new(path, error))
             }
             Input::Ledger(reader) => reader.read(),
+            Input::Joined(joined) => joined.read(),
         }
     }
 
@@ -79,6 +82,7 @@ impl Input {
         match self {
             Input::Snapshot(path, _) => path,
             Input::Ledger(reader) => reader.path(),
+            Input::Joined(joined) => joined.path(),
         }
     }
 
@@ -86,6 +90,7 @@ impl Input {
         match self {
             Input::Snapshot(_, reader) => reader.offset(),
             Input::Ledger(reader) => reader.bytes_read(),
+            Input::Joined(joined) => joined.bytes_read(),
         }
     }
 }

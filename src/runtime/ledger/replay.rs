@@ -141,6 +141,7 @@ pub struct Replay<S> {
     checkpoints: BTreeMap<Seq, Digest>,
     /// The last checkpoint at which a quorum signed this state.
     certified: Seq,
+    certificate: Option<CheckpointCertificate>,
     /// The last batch that release 0.7 might have executed differently (PO-7).
     last_program_batch: Seq,
     epoch_proofs: Vec<EpochProof>,
@@ -162,6 +163,7 @@ impl<S: Scheme + Clone> Replay<S> {
             reached: Seq::GENESIS,
             checkpoints: BTreeMap::new(),
             certified: Seq::GENESIS,
+            certificate: None,
             last_program_batch: Seq::GENESIS,
             epoch_proofs: Vec::new(),
             is_disk: false,
@@ -296,6 +298,11 @@ impl<S: Scheme + Clone> Replay<S> {
         self.certified
     }
 
+    /// The certificate of that checkpoint, unless a state is incomplete.
+    pub fn certificate(&self) -> Option<&CheckpointCertificate> {
+        self.certificate.as_ref()
+    }
+
     /// The proofs of all epochs so far.
     pub fn epoch_proofs(&self) -> &[EpochProof] {
         &self.epoch_proofs
@@ -335,6 +342,7 @@ impl<S: Scheme + Clone> Replay<S> {
         }
         let download = TreeDownload::new(certificate.digest(), Tree::new());
         self.stage = Stage::Loading(seq, Box::new(download));
+        self.certificate = Some(certificate);
         Ok(ReplayEvent::Part)
     }
 
@@ -460,6 +468,7 @@ impl<S: Scheme + Clone> Replay<S> {
         }
         self.checkpoints = self.checkpoints.split_off(&seq);
         self.certified = seq;
+        self.certificate = Some(certificate.clone());
         Ok(())
     }
 }

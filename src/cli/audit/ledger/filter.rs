@@ -50,7 +50,7 @@ impl FilterArgs {
     }
 }
 
-fn parse_time_or_age(text: &str) -> Result<Timestamp, String> {
+pub fn parse_time_or_age(text: &str) -> Result<Timestamp, String> {
     let ago = text.parse().map(|age| now().minus(age));
     ago.or_else(|_| text.parse()).map_err(|error| format!("{error}, or an age, e.g. 2h"))
 }

@@ -69,6 +69,7 @@ impl Show {
         service: Arc<dyn RawService>,
         encoding: Encoding,
     ) -> Result<(), Failure> {
+        let began = now();
         let genesis = self.offline.genesis(globals)?;
         let mut requirements = self.requirements.to_requirements(globals, genesis.cluster())?;
         // A reader that waits for more may begin with an empty ledger.
@@ -87,7 +88,7 @@ impl Show {
         printer.bar.finish_and_clear();
         let report = printer.totals.report(&audit, &*service, &requirements)?;
         let report = signed(report, &audit, &requirements);
-        requirements.check(&audit, now())?;
+        requirements.check(&audit, began..=now())?;
         let last_match = printer.search.last_match();
         requirements.require_kept(last_match.unwrap_or_default())?;
         if !self.follow {

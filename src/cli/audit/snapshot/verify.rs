@@ -3,8 +3,9 @@
 use crate::Failure;
 use crate::audit::offline::{OfflineArgs, verify_all};
 use crate::globals::Globals;
+use crate::output::now;
 use clap::Args;
-use quorate_admin::audit::{Requirements, signed};
+use quorate_admin::audit::{Requirements, Totals, signed};
 use quorate_core::types::Seq;
 use quorate_ledger::LedgerAudit;
 use quorate_state::RawService;
@@ -43,12 +44,16 @@ impl Verify {
             self.offline.genesis(globals)?,
             Arc::clone(&service),
         )?;
-        let totals = verify_all(&mut audit, None)?;
+        let mut totals = Totals::default();
+        verify_all(&mut audit, |event, _| {
+            totals.count(event);
+            Ok(())
+        })?;
         let through = self.require_through.map(Seq);
         let requirements =
             Requirements { through, allow_empty: self.allow_empty, ..Requirements::default() };
         let report = totals.report(&audit, &*service, &requirements)?;
-        requirements.check(&audit, crate::output::now())?;
+        requirements.check(&audit, now()..=now())?;
         globals.output().show(&signed(report, &audit, &requirements))
     }
 }

@@ -1,7 +1,7 @@
 //! Why an audit fails.
 
 use quorate_core::panic_guard::Panicked;
-use quorate_core::types::Seq;
+use quorate_core::types::{Seq, Timestamp};
 use quorate_ledger::FileError;
 use quorate_receipt::{OutdatedError, RequiredConsent, VerifyError};
 
@@ -24,9 +24,19 @@ pub enum AuditError {
     Empty { input: &'static str },
     #[error(
         "the ledger lacks the batches {first} to {last}: its follower was offline, or batches were \
-         removed; use another copy"
+         removed; add a ledger that has them, or ask only about the time --since then"
     )]
     Gap { first: Seq, last: Seq },
+    #[error(
+        "the ledger does not cover the time {0}: it needs a batch from before that time, and all \
+         later ones; add another ledger, or choose another time"
+    )]
+    NotCovered(Timestamp),
+    #[error(
+        "the ledger has the signatures of checkpoint {0} so late that its state is gone: use another \
+         copy, or save no snapshot"
+    )]
+    LateCertificate(Seq),
     #[error(
         "the {input} ends at batch {reached}, before {required}: it is older, or batches were \
          removed; use another copy"

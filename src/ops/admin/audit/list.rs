@@ -1,16 +1,21 @@
 //! Answers an auditor's questions about all keys under a prefix: what they hold at the end of a
 //! ledger, and whether each of their changes had the required consent.
+//!
+//! The check of the consent has a beginning, which only the auditor chooses. We judge the keys that
+//! exist at that point by what the state has on record about them, and each later change by its
+//! batch. By default the beginning is batch 1, before which only a restored cluster has any keys.
 
-use super::AuditError;
 use super::lines::{Authors, changes_by, recorded};
+use super::{AuditError, Verdict};
 use crate::store_output::changes::{change_header, change_line, quote_exactly, value_text};
-use quorate_core::types::Timestamp;
+use quorate_core::types::{Seq, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_kv::{ChangeCause, Item, RecordedChange};
-use quorate_ledger::{LedgerAudit, ReplayEvent};
+use quorate_ledger::{ExecutedBatch, LedgerAudit, ReplayEvent};
 use quorate_receipt::{Describe, FieldValue, Fields, Report, RequiredConsent, fields};
-use quorate_state::{KeyRange, RawSnapshot};
-use std::collections::BTreeSet;
+use quorate_state::{KeyRange, RawSnapshot, Tree};
+
+const FIRST_BATCH: Seq = Seq(1);
 
 const CHANGED_SINCE: &str = "The list may have changed since the time above.";
 
@@ -19,105 +24,184 @@ const ANY_CONSENT: &str = "You required no consent, so one party may have change
 const BEFORE_RESTORE: &str = "One party may have changed or deleted keys alone before the restore.\n\
     Only the old cluster's ledger shows all those changes.";
 
+const BEFORE_BEGINNING: &str = "Earlier deletions and overwritten values are not covered, so one\n\
+    party may have removed a key alone before that point.";
+
+pub struct ListQuestion {
+    pub prefix: Blob,
+    pub consent: RequiredConsent,
+    /// Requires the consent only from this agreed time on.
+    pub since: Option<Timestamp>,
+}
+
 /// Follows the events of a [`LedgerAudit`] of the key-value store.
-pub struct ListAudit {
-    prefix: Blob,
-    consent: RequiredConsent,
+pub(super) struct ListAudit {
+    question: ListQuestion,
+    /// The batch with which the check begins, unless the question has a time.
+    from: Seq,
+    /// The number and the time of the first batch that was judged.
+    first: Option<(Seq, Timestamp)>,
+    /// The state before the next batch, until the check has begun.
+    earlier: Option<Tree>,
+    /// Whether we know that the question's time has not come yet. After a gap, it takes a batch to
+    /// show that.
+    is_surely_early: bool,
     authors: Authors,
+    has_had_keys: bool,
     changes: u64,
-    /// The keys that have changed. Any others come from a state, such as that of a restore.
-    changed: BTreeSet<Blob>,
     /// One line for each change that lacks the consent.
     without_consent: Vec<String>,
 }
 
-/// The keys under the prefix at the end of the ledger.
-pub struct List {
-    pub report: Report,
-    items: Vec<Item>,
-}
-
 impl ListAudit {
-    pub fn new(prefix: Blob, consent: RequiredConsent) -> ListAudit {
+    pub(super) fn new(question: ListQuestion, from: Option<Seq>) -> ListAudit {
         ListAudit {
-            prefix,
-            consent,
+            question,
+            from: from.unwrap_or_default().max(FIRST_BATCH),
+            first: None,
+            earlier: None,
+            is_surely_early: true,
             authors: Authors::default(),
+            has_had_keys: false,
             changes: 0,
-            changed: BTreeSet::new(),
             without_consent: Vec::new(),
         }
     }
 
     /// Adds the event that the audit has just returned.
-    pub fn add(&mut self, event: &ReplayEvent, audit: &LedgerAudit) -> Result<(), AuditError> {
-        let ReplayEvent::Batch(batch) = event else { return Ok(()) };
-        self.authors.learn(audit.executor()?.state());
-        for operation in &batch.executed.operations {
-            for (event, change) in Vec::from_iter(changes_by(operation, &self.authors)) {
-                if event.key.starts_with(&self.prefix) {
-                    self.changes += 1;
-                    self.judge(&event.key, &change);
-                    self.changed.insert(event.key);
-                }
+    pub(super) fn add(
+        &mut self,
+        event: &ReplayEvent,
+        audit: &LedgerAudit,
+    ) -> Result<(), AuditError> {
+        match event {
+            ReplayEvent::Batch(batch) => {
+                self.authors.learn(audit.executor()?.state());
+                self.add_batch(batch);
             }
+            ReplayEvent::State { after, seq } => self.is_surely_early &= after == seq,
+            _ => return Ok(()),
+        }
+        if self.first.is_none() {
+            self.earlier = Some(audit.executor()?.state().tree().clone());
         }
         Ok(())
     }
 
+    fn add_batch(&mut self, batch: &ExecutedBatch) {
+        if self.first.is_none() && self.begins_with(batch) {
+            self.first = Some((batch.seq, batch.time));
+            if let Some(earlier) = self.earlier.take() {
+                self.judge_keys_in(&RawSnapshot::new(&earlier));
+            }
+        }
+        let is_early = self.question.since.is_some_and(|since| batch.time < since);
+        self.is_surely_early = is_early && (self.is_surely_early || batch.batch.is_some());
+
+        for operation in &batch.executed.operations {
+            for (event, change) in Vec::from_iter(changes_by(operation, &self.authors)) {
+                if event.key.starts_with(&self.question.prefix) {
+                    self.has_had_keys = true;
+                    if self.first.is_some() {
+                        self.changes += 1;
+                        self.judge(&event.key, &change);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The time in a state is not enough to show that a gap has ended before the auditor's time.
+    /// Old keys could sign a state with an earlier time, and the next batch would overwrite that lie.
+    fn begins_with(&self, batch: &ExecutedBatch) -> bool {
+        match self.question.since {
+            Some(since) => batch.time >= since && self.is_surely_early,
+            None => batch.seq >= self.from,
+        }
+    }
+
+    /// As for a receipt, a key's history must show the consent to its present value.
+    fn judge_keys_in(&mut self, data: &RawSnapshot<'_>) {
+        for item in quorate_kv::items_in(&KeyRange::prefix(&self.question.prefix), data) {
+            let change = quorate_kv::last_change_of(&item.key, data);
+            self.judge(&item.key, &change.unwrap_or_else(|| unknown_change(&item)));
+        }
+    }
+
     fn judge(&mut self, key: &[u8], change: &RecordedChange) {
-        if !self.consent.is_met_by(change.cause.parties()) {
+        if !self.question.consent.is_met_by(change.cause.parties()) {
             self.without_consent.push(change_line(change, Some(key)));
         }
     }
 
+    /// The batch from which the ledger must have no gap, if the question requires a consent.
+    pub(super) fn first_needed_batch(&self) -> Result<Option<Seq>, AuditError> {
+        match (self.question.since, self.first) {
+            _ if self.question.consent.is_none() => Ok(None),
+            (None, _) => Ok(Some(self.from)),
+            (Some(_), Some((first, _))) => Ok(Some(first)),
+            (Some(since), None) => Err(AuditError::NotCovered(since)),
+        }
+    }
+
     /// Turns the report on the whole ledger into the answer. The caller has checked that the ledger
-    /// is recent and, if a consent is required, that it has no gap.
-    pub fn finish(mut self, audit: &LedgerAudit, report: Report) -> Result<List, AuditError> {
+    /// is recent, and has all needed batches.
+    pub(super) fn finish(self, audit: &LedgerAudit, report: Report) -> Result<Verdict, AuditError> {
+        let ListQuestion { prefix, consent, since } = self.question;
         let executor = audit.executor()?;
         let data = RawSnapshot::new(executor.state().tree());
-        let items = quorate_kv::items_in(&KeyRange::prefix(&self.prefix), &data);
-        let prefix = quote_exactly(&self.prefix);
-        if items.is_empty() && self.changes == 0 {
-            return Err(AuditError::UnknownPrefix(prefix));
-        }
-
-        // A restored key has no change in the ledger. As for a receipt, its history must show the consent.
-        for item in &items {
-            if !self.changed.contains(&item.key) {
-                let change = quorate_kv::last_change_of(&item.key, &data);
-                self.judge(&item.key, &change.unwrap_or_else(|| unknown_change(item)));
-            }
+        let items = quorate_kv::items_in(&KeyRange::prefix(&prefix), &data);
+        let name = quote_exactly(&prefix);
+        if items.is_empty() && !self.has_had_keys {
+            return Err(AuditError::UnknownPrefix(name));
         }
         if !self.without_consent.is_empty() {
             let table = change_header("KEY AND VALUE") + &self.without_consent.concat();
             let table = table.trim_end().to_owned();
-            return Err(AuditError::WithoutConsent { prefix, consent: self.consent, table });
+            return Err(AuditError::WithoutConsent { prefix: name, consent, table });
         }
 
         let is_restored = audit.replay().verifier().epoch().genesis().origin.is_some();
-        let verdict = self.sentence(&prefix, items.len(), executor.agreed().time, is_restored);
+        let later_start = self.first.filter(|(seq, _)| *seq > FIRST_BATCH && !consent.is_none());
+        let period = match (later_start, since) {
+            (Some(_), Some(since)) => format!(" SINCE {since}"),
+            (Some((seq, time)), None) => format!(" SINCE batch {seq}, of {},", time.rounded()),
+            (None, _) if is_restored => " SINCE THE RESTORE".to_owned(),
+            (None, _) => String::new(),
+        };
+        let time = executor.agreed().time.rounded();
+        let mut verdict = format!("The list {name} had {} at {time}", count_keys(items.len()));
+        if !consent.is_none() {
+            verdict += &format!(", and each of its changes{period} had the consent of {consent}");
+            if !period.is_empty() {
+                verdict += ", as did each key that it held then";
+            }
+        }
+
         let list: FieldValue =
             items.iter().map(|Item { key, value, .. }| fields! { key, value }).collect();
-        let proven = fields! { prefix: self.prefix, list, changes_of_the_list: self.changes };
-        let not_proven = fields! { current_state: CHANGED_SINCE }
-            .and_if(self.consent.is_none(), fields! { consent: ANY_CONSENT })
-            .and_if(is_restored, fields! { earlier_changes: BEFORE_RESTORE });
-        Ok(List { report: report.answering(verdict, proven, not_proven), items })
-    }
-
-    fn sentence(&self, prefix: &str, keys: usize, time: Timestamp, is_restored: bool) -> String {
-        let keys = match keys {
-            0 => "no key".to_owned(),
-            1 => "1 key".to_owned(),
-            count => format!("{count} keys"),
-        };
-        let content = format!("The list {prefix} had {keys} at {}", time.rounded());
-        if self.consent.is_none() {
-            return format!("{content}.");
+        let mut proven = fields! { prefix, list, changes_of_the_list: self.changes };
+        let mut not_proven = fields! { current_state: CHANGED_SINCE }
+            .and_if(consent.is_none(), fields! { consent: ANY_CONSENT });
+        if let Some((since_batch, _)) = later_start {
+            proven = proven.and(fields! { since_batch });
+            not_proven = not_proven.and(fields! { earlier_changes: BEFORE_BEGINNING });
+        } else if is_restored {
+            not_proven = not_proven.and(fields! { earlier_changes: BEFORE_RESTORE });
         }
-        let since = if is_restored { " SINCE THE RESTORE" } else { "" };
-        format!("{content}, and each of its changes{since} had the consent of {}.", self.consent)
+        let line = |item: &Item| {
+            format!("{}  {}", quote_exactly(&item.key), value_text(&recorded(&item.value)))
+        };
+        let keys = items.iter().map(line).collect();
+        Ok(Verdict { report: report.answering(verdict + ".", proven, not_proven), keys })
+    }
+}
+
+fn count_keys(count: usize) -> String {
+    match count {
+        0 => "no key".to_owned(),
+        1 => "1 key".to_owned(),
+        count => format!("{count} keys"),
     }
 }
 
@@ -129,15 +213,5 @@ fn unknown_change(item: &Item) -> RecordedChange {
         cause: ChangeCause::Unknown,
         value: Some(recorded(&item.value)),
         is_restored: true,
-    }
-}
-
-impl List {
-    /// One line for each key, with its value.
-    pub fn lines(&self) -> Vec<String> {
-        let line = |item: &Item| {
-            format!("{}  {}", quote_exactly(&item.key), value_text(&recorded(&item.value)))
-        };
-        self.items.iter().map(line).collect()
     }
 }

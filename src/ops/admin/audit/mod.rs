@@ -10,12 +10,14 @@ mod list;
 mod requirements;
 mod search;
 mod summary;
+mod verification;
 
 pub use comparison::{ComparisonVerdict, judge};
 pub use error::AuditError;
 pub use filter::OperationFilter;
 pub use lines::ledger_header;
-pub use list::{List, ListAudit};
+pub use list::ListQuestion;
 pub use requirements::Requirements;
 pub use search::Search;
 pub use summary::{Totals, signed};
+pub use verification::{CertifiedState, Verdict, Verification};

@@ -5,6 +5,7 @@ use quorate_core::types::{Seq, Span, Timestamp};
 use quorate_ledger::format::LedgerFileKind;
 use quorate_ledger::{LedgerAudit, Stretch};
 use quorate_receipt::{OutdatedError, require_recent};
+use std::ops::RangeInclusive;
 
 #[derive(Default)]
 pub struct Requirements {
@@ -20,8 +21,13 @@ pub struct Requirements {
 }
 
 impl Requirements {
-    /// Checks an input that was read to its current end.
-    pub fn check(&self, audit: &LedgerAudit, now: Timestamp) -> Result<(), AuditError> {
+    /// Checks an input that was read to its current end. `run` is the time from the start of the
+    /// command until now.
+    pub fn check(
+        &self,
+        audit: &LedgerAudit,
+        run: RangeInclusive<Timestamp>,
+    ) -> Result<(), AuditError> {
         let is_ledger = audit.kind() == LedgerFileKind::Ledger;
         let input = if is_ledger { "ledger" } else { "snapshot" };
         if audit.is_empty() && !self.allow_empty {
@@ -30,7 +36,10 @@ impl Requirements {
         let from = self.from.map(|from| from.max(Seq(1)));
         let is_required = |gap: &&Stretch| from.is_some_and(|from| from <= gap.last);
         if is_ledger && let Some(gap) = audit.coverage().gaps().find(is_required) {
-            return Err(AuditError::Gap { first: gap.first, last: gap.last });
+            return Err(AuditError::Gap {
+                first: gap.first.max(from.unwrap_or_default()),
+                last: gap.last,
+            });
         }
         let reached = audit.coverage().reached();
         if let Some(required) = from.max(self.through).filter(|required| reached < *required) {
@@ -42,7 +51,11 @@ impl Requirements {
             return Err(OutdatedError::Replaced.into());
         }
         let epoch_end = audit.replay().verifier().epoch().proven_end();
-        Ok(require_recent(audit.executor()?.agreed().time, epoch_end, max_age, now)?)
+
+        // Our own computing time does not count, and a follower may have appended batches meanwhile.
+        let time = audit.executor()?.agreed().time;
+        let now = time.min(*run.end()).max(*run.start());
+        Ok(require_recent(time, epoch_end, max_age, now)?)
     }
 
     /// Requires that no restore has undone the batches up to the last one that the reader is shown.

@@ -63,9 +63,8 @@ impl Totals {
         };
         let has_decided =
             coverage.stretches().iter().any(|stretch| stretch.status == BatchStatus::Decided);
-        let results = "The batches that are only committed are final, but the replicas have\n\
-            not signed their results yet. This binary has computed these results,\n\
-            so use the same release and service as the cluster.";
+        let results = "This program has computed the latest results, so it must be the\n\
+            release that the parties run.";
         let not_proven = fields! {}.and_if(has_decided, fields! { results });
         let computed = fields! {
             executed_operations: self.operations,
@@ -77,7 +76,9 @@ impl Totals {
             LedgerFileKind::Ledger => {
                 let gaps = "Nothing is known about the operations in the missing batches.";
                 let missing = fields! { missing_batches: stretches(audit, BatchStatus::Missing) };
-                let gaps = fields! {}.and_if(coverage.gaps().next().is_some(), fields! { gaps });
+                // A reader who requires the batches from a number on has accepted the earlier gaps.
+                let has_gaps = coverage.gaps().next().is_some() && requirements.from.is_none();
+                let gaps = fields! {}.and_if(has_gaps, fields! { gaps });
                 let not_proven =
                     gaps.and(not_proven).and_if(requirements.max_age.is_none(), fields! { end });
                 Report::new("ledger", proven.and(missing).and(computed), not_proven)

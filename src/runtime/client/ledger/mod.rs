@@ -10,7 +10,7 @@ mod state;
 
 pub use follower::{Ledger, LedgerEvent};
 pub use operation::LedgerOperation;
-pub use snapshot::{SavedSnapshot, save_snapshot};
+pub use snapshot::{SavedSnapshot, save_snapshot, write_snapshot};
 
 use crate::health::current_epoch;
 use crate::{Client, ClientBuilder, Error};

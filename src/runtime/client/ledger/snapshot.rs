@@ -5,6 +5,7 @@ use super::sources::LedgerReplicas;
 use super::{LedgerError, MAX_ATTEMPTS, Pace, Replay, new_replay, state};
 use crate::Client;
 use crate::health::current_epoch;
+use quorate_core::crypto::ClusterId;
 use quorate_core::types::{Epoch, Seq, Timestamp};
 use quorate_ledger::LedgerRecord;
 use quorate_ledger::format::{Header, LedgerFileKind, RecordReader, Writer};
@@ -80,6 +81,18 @@ async fn fetch(
         (pace.on_progress)(file.writer.bytes());
     }
     Ok(Some(seq))
+}
+
+/// Writes a snapshot whose records were verified before. After an error, an existing file is
+/// unchanged.
+pub fn write_snapshot(
+    path: &Path,
+    cluster: ClusterId,
+    mut records: impl Iterator<Item = LedgerRecord>,
+) -> Result<(), LedgerError> {
+    let mut file = SnapshotFile::create(path, Header { kind: LedgerFileKind::Snapshot, cluster })?;
+    records.try_for_each(|record| file.write(&record))?;
+    file.finish().map(drop)
 }
 
 struct SnapshotFile<'a> {

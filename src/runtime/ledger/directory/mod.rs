@@ -39,19 +39,28 @@ fn segment_name(number: u64) -> String {
     format!("{number:08}{SUFFIX}")
 }
 
-/// Finds the ledger that a path stands for: the only one among the directory itself and its
-/// subdirectories. We never choose among several, because an older one would pass for the whole
-/// history. A path that ends with `/.` names the segments in the directory itself.
+/// Finds the ledger that a path stands for. We never choose among several, because an older one
+/// would pass for the whole history.
 fn locate(directory: &Path) -> Result<PathBuf, FileError> {
+    match &names_in(directory)?[..] {
+        [only] if only == "." => Ok(directory.to_owned()),
+        [only] => Ok(directory.join(only)),
+        several => Err(FileError::new(directory, FileProblem::SeveralLedgers(several.to_vec()))),
+    }
+}
+
+/// The names of the ledgers among the directory itself and its subdirectories, of which there is at
+/// least one. A path that ends with `/.` names only the segments in the directory itself.
+pub(crate) fn names_in(directory: &Path) -> Result<Vec<OsString>, FileError> {
     let is_ledger = |path: &Path| {
         !measure(path).is_err_and(|error| matches!(error.problem, FileProblem::NoSegments))
     };
     let mut ledgers = Vec::new();
     if is_ledger(directory) {
-        if directory.to_string_lossy().ends_with("/.") {
-            return Ok(directory.to_owned());
-        }
         ledgers.push(OsString::from("."));
+        if directory.to_string_lossy().ends_with("/.") {
+            return Ok(ledgers);
+        }
     }
     for entry in directory.read_dir().map_err(|error| FileError::new(directory, error))? {
         let entry = entry.map_err(|error| FileError::new(directory, error))?;
@@ -60,12 +69,10 @@ fn locate(directory: &Path) -> Result<PathBuf, FileError> {
         }
     }
     ledgers.sort();
-    match &ledgers[..] {
-        [] => Err(FileError::new(directory, FileProblem::NoSegments)),
-        [only] if only == "." => Ok(directory.to_owned()),
-        [only] => Ok(directory.join(only)),
-        _ => Err(FileError::new(directory, FileProblem::SeveralLedgers(ledgers))),
+    if ledgers.is_empty() {
+        return Err(FileError::new(directory, FileProblem::NoSegments));
     }
+    Ok(ledgers)
 }
 
 /// The bytes of all segments. Files with other suffixes are ignored.

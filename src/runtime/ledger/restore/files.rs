@@ -49,6 +49,10 @@ impl InputFile {
         self.order.kind() != LedgerFileKind::Disk && self.order.is_empty()
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        self.input.path()
+    }
+
     /// The bytes of the records so far.
     pub fn bytes_read(&self) -> u64 {
         self.input.bytes_read()
