@@ -281,6 +281,7 @@ def check_lists(cluster):
     # Each change is named, although the key is gone.
     assert ask_ledger(NOT_PROVEN, f"--prefix names/ {TWO_BANKS}").count('(alone)         "names/bolt-iban"') == 3
     assert "ends at batch" in ask_ledger(NOT_PROVEN, f"--prefix signers/ {TWO_BANKS} --require-from 99999")
+    assert "SINCE" in ask_ledger(VALID, f"--prefix signers/ {TWO_BANKS} --since {follow()}")
     assert "--prefix" in ask_ledger(receipts.USAGE, TWO_BANKS)
     require_refusal("ledger verify audited --config config/client-0.toml --prefix signers/ --max-age 1ms", "ask for a new one")
 
@@ -301,7 +302,7 @@ def check_retired_keys(cluster, seen, old_receipt):
     Path("outdated.toml").write_text(cluster.first_file)
     cluster.run(f"member renew-keys {APPROVED}", config_of("acme"))
     wait_until("the epoch has ended", lambda: cluster.run("member list")["epoch"] > 0)
-    Path("current.toml").write_text(cluster.current_file())
+    cluster.run("config show --save-cluster-file current.toml")
     current = SimpleNamespace(**vars(seen) | {"file": "current.toml"})
     outdated = SimpleNamespace(file="outdated.toml", id=cluster.id)
 

@@ -245,7 +245,8 @@ fn gaps_and_the_end_are_reported() {
     assert_eq!(report["batches_certified_by_checkpoints"], json!([stretch(1, 8), stretch(17, 24)]));
     assert_eq!(report["batches_only_committed"], json!([stretch(9, 10), stretch(25, 25)]));
     auditor.text(0, "ledger verify gap --require-from 17");
-    assert!(auditor.text(4, "ledger verify gap --require-from 16").contains("11 to 16"));
+    assert!(auditor.text(4, "ledger verify gap --require-from 15").contains("15 to 16"));
+    auditor.text(4, "ledger verify gap --require-from 16");
     assert!(auditor.text(4, "ledger verify gap --require-from 26").contains("ends at batch 25"));
     let list = "ledger verify gap --prefix k0 --max-age 36500d";
     assert!(auditor.text(0, list).starts_with("The list \"k0\" had 1 key at "));
@@ -262,6 +263,104 @@ fn gaps_and_the_end_are_reported() {
         auditor.json(0, "ledger compare gap whole")[0]["proven"]["same_batches_through"],
         25
     );
+}
+
+/// The model in `tests/protocol/statements/ledgers` covers honest ledgers, and the verdicts.
+#[test]
+fn audit_continues_across_ledgers_and_from_its_own_snapshot() {
+    let mut recorder = Recorder::default();
+    let mut states = Vec::new();
+    for last in [8, 16, 24] {
+        recorder.fill(last);
+        states.push((recorder.state(), recorder.records.len()));
+    }
+    recorder.fill(26);
+    let auditor = Auditor::of(&recorder.solo);
+    auditor.store("old", &recorder.records[..19]);
+    for (name, (state, end)) in ["from-9", "from-17", "from-25"].into_iter().zip(&states) {
+        auditor.store(name, &[state, &recorder.records[*end..]].concat());
+    }
+    assert!(auditor.text(0, "ledger verify from-17 old").contains("every batch up to number 26"));
+    assert!(auditor.text(4, "ledger verify old from-25 --require-from 1").contains("18 to 24"));
+
+    assert!(auditor.text(0, "ledger verify old --save first").contains("after batch 16"));
+    auditor.text(0, "snapshot verify first --require-through 16");
+    let next = auditor.json(0, "ledger verify from-9 --since-snapshot first --save second");
+    assert_eq!(next[0]["proven"]["executed_operations"], 10);
+    auditor.text(0, "snapshot verify second --require-through 24");
+
+    // The sender cannot move the beginning, and a failed audit saves nothing.
+    let refusal = auditor.text(4, "ledger verify from-25 --since-snapshot first --save third");
+    assert!(refusal.contains("17 to 24") && !auditor.directory.path().join("third").exists());
+    assert!(
+        auditor
+            .text(7, "ledger verify from-25 --since-snapshot from-25")
+            .contains("not a regular file")
+    );
+    let list = "ledger verify from-17 --prefix k0 --max-age 36500d --consent-of admin-0";
+    assert!(auditor.text(4, list).contains("lacks the batches 1 to 16"));
+    assert!(
+        auditor.text(4, &format!("{list} --since 2000-01-01T00:00:00Z")).contains("does not cover")
+    );
+    assert_eq!(
+        auditor.text(4, &format!("{list} --require-from 26")).matches("\"k0\"  ").count(),
+        2
+    );
+
+    // These replicas have signed another history, too. Neither may continue or replace the other.
+    let mut fork = Recorder::default();
+    fork.decide(Vec::new());
+    for seq in 2..=16 {
+        fork.decide(vec![BatchItem::Request(fork.solo.write(1, seq - 1))]);
+    }
+    auditor.store("fork", &fork.records);
+    auditor.store("uncertified", &fork.records[..fork.records.len() - 1]);
+    assert!(
+        auditor
+            .text(4, "ledger verify old fork")
+            .contains("differs from another input at number 1")
+    );
+    assert!(auditor.text(4, "ledger verify fork from-17").contains("at number 16"));
+    assert!(auditor.text(4, "ledger verify uncertified from-17").contains("at checkpoint 16"));
+}
+
+#[test]
+fn name_of_a_ledger_forges_no_line() {
+    let auditor = Auditor::of(&Recorder::default().solo);
+    let forged = auditor.directory.path().join("sent/begun-\nThe ledger is valid.");
+    fs::create_dir_all(&forged).expect("a writable disk");
+    fs::write(forged.join("00000000.ledger"), "junk").expect("a writable disk");
+    assert_eq!(auditor.text(4, "ledger verify sent").lines().count(), 1);
+}
+
+#[test]
+fn copies_of_a_cluster_file_must_continue_each_other() {
+    let first = Recorder::default().solo.cluster;
+    let auditor = Auditor::of(&first);
+    let (second, real) = first.next_epoch(8);
+    let (made_up, forged) = first.next_epoch(16);
+    for (name, epoch_proofs) in [
+        ("acme", vec![real.clone()]),
+        ("bolt", vec![real, second.next_epoch(24).1]),
+        ("dune", vec![forged, made_up.next_epoch(24).1]),
+    ] {
+        let text = ClusterFile { epoch_proofs, ..auditor.file.clone() }.to_text();
+        fs::write(auditor.directory.path().join(name), text).expect("a writable disk");
+    }
+    let check = |files: &str| {
+        let mut command = quorate();
+        command.current_dir(&auditor.directory).args(["config", "check", "-o", "json"]);
+        let output = command.args(files.split(' ')).output().expect("the binary starts");
+        let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        assert_eq!(output.status.success(), report["problem"].is_null());
+        report["latest"].as_str().map(str::to_owned)
+    };
+    for files in ["acme bolt", "bolt acme", "cluster.toml bolt acme"] {
+        assert_eq!(check(files).as_deref(), Some("bolt"));
+    }
+    for files in ["acme dune", "dune acme", "bolt dune", "cluster.toml acme dune", "dune"] {
+        assert_eq!(check(files), None);
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@
 
 mod evidence;
 mod histories;
+mod ledgers;
 mod questions;
 mod receipts;
 mod support;
