@@ -51,7 +51,7 @@ impl MetricsAddress {
         async move {
             let Some((first, last)) = range else { return std::future::pending().await };
             let addresses = (first.port()..=last).map(|port| SocketAddr::new(first.ip(), port));
-            listen_patiently(&Vec::from_iter(addresses)).await
+            listen_patiently(&Vec::from_iter(addresses), warn).await
         }
     }
 
@@ -70,4 +70,13 @@ impl MetricsAddress {
 /// A time as the value of a gauge.
 pub fn seconds(time: Timestamp) -> i64 {
     (time.0 / 1_000_000).cast_signed()
+}
+
+/// The commands for backups have no log, and report on standard error.
+fn warn(warning: &str) {
+    if tracing::dispatcher::has_been_set() {
+        tracing::warn!("{warning}");
+    } else {
+        note!("quorate: warning: {warning}");
+    }
 }

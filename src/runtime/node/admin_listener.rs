@@ -11,7 +11,6 @@ use hyper_util::rt::TokioIo;
 use quorate_net::http_listener::{self, HttpLimits, MAX_HEAD_BYTES};
 use quorate_net::strangers::Strangers;
 use std::convert::Infallible;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,7 @@ pub(super) type Request = hyper::Request<Incoming>;
 
 /// Waits until we can listen at one of these addresses. Neither a missing network for monitoring,
 /// nor whoever has taken the port, must keep a service from its real work.
-pub async fn listen_patiently(addresses: &[SocketAddr]) -> TcpListener {
+pub async fn listen_patiently(addresses: &[SocketAddr], warn: fn(&str)) -> TcpListener {
     loop {
         let mut problem = String::new();
         for address in addresses {
@@ -33,14 +32,7 @@ pub async fn listen_patiently(addresses: &[SocketAddr]) -> TcpListener {
                 Err(error) => problem = format!("cannot serve metrics at {address} ({error})"),
             }
         }
-        let warning = format!("{problem}: free that address, or choose another one; retrying");
-
-        // The commands for backups have no log, and report on standard error.
-        if tracing::dispatcher::has_been_set() {
-            tracing::warn!("{warning}");
-        } else {
-            drop(writeln!(std::io::stderr(), "quorate: warning: {warning}"));
-        }
+        warn(&format!("{problem}: free that address, or choose another one; retrying"));
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

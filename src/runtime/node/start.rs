@@ -337,7 +337,7 @@ async fn assemble(
     let admin_server = async move {
         let listener = match caller.admin {
             Some(listener) => listener,
-            None => listen_patiently(&[admin]).await,
+            None => listen_patiently(&[admin], |warning| tracing::warn!("{warning}")).await,
         };
         admin::serve(listener, admin_limits, sources, allowed_hosts).await;
     };
