@@ -146,7 +146,7 @@ class Cluster:
 
     def __init__(self, resources):
         self.resources = resources
-        options = "--dir . --set checkpoint_interval=8 --set window=16 --set result_bytes=1MiB"
+        options = "--dir . --set checkpoint_interval=8 --set window=16 --set result_bytes=1088KiB"
         dev = resources.enter_context(quorate_dev.start(*options.split(), binary=BINARY))
         self.gateway = dev.gateway
         self.printed = dev.printed
@@ -491,7 +491,7 @@ def check_large_values(cluster):
 
 
 def check_dropped_result(cluster):
-    cluster.http_receipt("put", key=to_base64("big"), value=to_base64("x" * (1 << 20)))
+    cluster.http_receipt("put", key=to_base64("big"), value=to_base64("x" * 1_200_000))
     put = cluster.http_receipt("put", key=to_base64("big"), value=to_base64("small"), prev_kv=True)
     assert cluster.run("get big")["value"] == "small"
     facts = check(cluster, "result too large", put, [written("big", "small")], [written("big", "x")])
@@ -873,7 +873,6 @@ def check_further_clients(resources):
 
 
 def check_live_cluster(resources):
-    check_further_clients(resources)
     cluster = Cluster(resources)
     genuine = cluster.receipt("put debt 1000")
     assert encode_file(decode(genuine)) == genuine
@@ -988,6 +987,8 @@ def check_receipts_of_calls():
 
 def main():
     os.environ.pop("QUORATE_CONFIG", None)
+    with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory), contextlib.ExitStack() as resources:
+        check_further_clients(resources)
     with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
         with contextlib.ExitStack() as resources:
             check_live_cluster(resources)
