@@ -11,6 +11,7 @@ use quorate_core::crypto::ClusterId;
 use quorate_core::types::{ClientId, Committee};
 use quorate_node::internal::ReplicaConfig;
 use serde::Serialize;
+use std::cmp::Reverse;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -37,7 +38,7 @@ impl Check {
         let problem = describe_mixed_clusters(&files).or_else(|| describe_contradiction(&files));
         let problems = files.iter().flat_map(|file| &file.problem).chain(&problem).count();
         let has_copies = problems == 0 && copies_in(&files).count() > 1;
-        let latest = copies_in(&files).max_by_key(|(_, copy)| copy.epoch_proofs.len());
+        let latest = latest_copy(&files);
         let latest = latest.filter(|_| has_copies).map(|(name, _)| name.to_owned());
         globals.output().show(&Report { valid: problems == 0, files, problem, latest })?;
         match problems {
@@ -146,9 +147,14 @@ fn copies_in(files: &[CheckedFile]) -> impl Iterator<Item = (&str, &ClusterFile)
     files.iter().filter_map(|file| Some((file.file.as_str(), file.copy.as_ref()?)))
 }
 
+/// Of equally late copies this is the first, which is usually the user's own.
+fn latest_copy(files: &[CheckedFile]) -> Option<(&str, &ClusterFile)> {
+    copies_in(files).min_by_key(|(_, copy)| Reverse(copy.epoch_proofs.len()))
+}
+
 /// Old keys can make up any number of epochs (EP-9), so the higher epoch says nothing by itself.
 fn describe_contradiction(files: &[CheckedFile]) -> Option<String> {
-    let (latest_name, latest) = copies_in(files).max_by_key(|(_, copy)| copy.epoch_proofs.len())?;
+    let (latest_name, latest) = latest_copy(files)?;
     let (name, _) = copies_in(files)
         .find(|(_, copy)| latest.require_same_history(&copy.epoch_proofs).is_err())?;
     Some(format!(

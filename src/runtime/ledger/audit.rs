@@ -31,6 +31,9 @@ pub struct LedgerAudit {
     bytes_read: u64,
     total_bytes: u64,
     coverage: Coverage,
+    /// The number of the state that the reader itself vouches for.
+    own_state: Option<Seq>,
+    doubtful_through: Seq,
 }
 
 impl LedgerAudit {
@@ -83,7 +86,8 @@ impl LedgerAudit {
         let files: Vec<InputFile> = files.collect::<Result<_, _>>()?;
         let bytes = files.iter().map(|file| file.total_bytes).sum();
         let input = Input::Joined(Joined::new(files, start.unwrap_or_default()));
-        Ok((LedgerAudit::start(input, LedgerFileKind::Ledger, bytes, genesis, service)?, start))
+        let audit = LedgerAudit::start(input, LedgerFileKind::Ledger, bytes, genesis, service)?;
+        Ok((LedgerAudit { own_state: start, ..audit }, start))
     }
 
     fn start(
@@ -109,6 +113,8 @@ impl LedgerAudit {
             bytes_read: 0,
             total_bytes,
             coverage,
+            own_state: None,
+            doubtful_through: Seq::GENESIS,
         })
     }
 
@@ -138,7 +144,13 @@ impl LedgerAudit {
         placed.map_err(|problem| FileError::new(&self.path, problem))?;
         match &event {
             ReplayEvent::Batch(batch) => self.coverage.extend(batch.seq, BatchStatus::Decided),
-            ReplayEvent::State { seq, .. } => self.coverage.extend(*seq, BatchStatus::Missing),
+            ReplayEvent::State { after, seq } => {
+                self.coverage.extend(*seq, BatchStatus::Missing);
+                let epoch = self.replay.verifier().epoch();
+                if after < seq && *seq != epoch.start() && Some(*seq) != self.own_state {
+                    self.doubtful_through = epoch.proven_end().unwrap_or(self.doubtful_through);
+                }
+            }
             ReplayEvent::Epoch(_)
             | ReplayEvent::Part
             | ReplayEvent::Checkpoint(_)
@@ -169,6 +181,16 @@ impl LedgerAudit {
 
     pub fn coverage(&self) -> &Coverage {
         &self.coverage
+    }
+
+    /// The last batch whose effects old keys could have falsified, or 0 (EP-9).
+    ///
+    /// Such keys can sign any state within their epoch. They could put a later state in place of
+    /// the true one, so that the real batches count as repeated and seem to change nothing. All
+    /// later checkpoints would still match. Only the state at the epoch's end is beyond doubt again,
+    /// because the cluster file has its digest.
+    pub fn doubtful_through(&self) -> Seq {
+        self.doubtful_through
     }
 
     /// The bytes of the records so far.

@@ -80,7 +80,12 @@ impl Joined {
         self.progress.advance(seq, kind);
         self.current = index;
         self.is_in_state = kind == Kind::State;
-        Ok(self.sources[index].head.take())
+        let record = self.sources[index].head.take();
+
+        // Another source may have supplied the proof that an epoch has ended with this state. That
+        // proof then certifies it, because the new epoch's keys have not signed its certificate.
+        let begins_epoch = self.is_in_state && seq == self.progress.epoch_start;
+        Ok(if begins_epoch { Some(LedgerRecord::State(None)) } else { record })
     }
 
     pub(crate) fn path(&self) -> &Path {

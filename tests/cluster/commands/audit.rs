@@ -283,14 +283,20 @@ fn audit_continues_across_ledgers_and_from_its_own_snapshot() {
     assert!(auditor.text(0, "ledger verify from-17 old").contains("every batch up to number 26"));
     assert!(auditor.text(4, "ledger verify old from-25 --require-from 1").contains("18 to 24"));
 
-    assert!(auditor.text(0, "ledger verify old --save first").contains("after batch 16"));
+    assert!(
+        auditor
+            .text(0, "ledger verify old --save first --max-age 36500d")
+            .contains("after batch 16")
+    );
     auditor.text(0, "snapshot verify first --require-through 16");
-    let next = auditor.json(0, "ledger verify from-9 --since-snapshot first --save second");
+    let next = auditor
+        .json(0, "ledger verify from-9 --since-snapshot first --save second --max-age 36500d");
     assert_eq!(next[0]["proven"]["executed_operations"], 10);
     auditor.text(0, "snapshot verify second --require-through 24");
 
     // The sender cannot move the beginning, and a failed audit saves nothing.
-    let refusal = auditor.text(4, "ledger verify from-25 --since-snapshot first --save third");
+    let refusal = auditor
+        .text(4, "ledger verify from-25 --since-snapshot first --save third --max-age 36500d");
     assert!(refusal.contains("17 to 24") && !auditor.directory.path().join("third").exists());
     assert!(
         auditor
@@ -320,6 +326,8 @@ fn audit_continues_across_ledgers_and_from_its_own_snapshot() {
             .text(4, "ledger verify old fork")
             .contains("differs from another input at number 1")
     );
+    assert!(auditor.text(4, "ledger verify old old fork").contains("differs from another input"));
+    auditor.text(2, "ledger verify old --save unsafe");
     assert!(auditor.text(4, "ledger verify fork from-17").contains("at number 16"));
     assert!(auditor.text(4, "ledger verify uncertified from-17").contains("at checkpoint 16"));
 }

@@ -37,7 +37,8 @@ use std::sync::Arc;
   quorate ledger verify audit --cluster cluster.toml --cluster-id $ID \\
       --prefix signers/ --consent-of acme,bolt,cora --needed 2 --max-age 10m
   quorate ledger verify audit --config client.toml --require-from 1
-  quorate ledger verify old new --config client.toml --since-snapshot 2030.snapshot --save 2031.snapshot
+  quorate ledger verify old new --config client.toml --max-age 10m \
+      --since-snapshot 2030.snapshot --save 2031.snapshot
 
 Exits with 4 if verification fails, or if the ledger does not prove what you ask. Exits with 1 if
 it shows no key with the prefix.")]
@@ -59,8 +60,9 @@ pub struct Verify {
     /// later batches. Never take this file from the sender of the ledger
     #[arg(long, value_name = "FILE", conflicts_with = "require_from")]
     since_snapshot: Option<PathBuf>,
-    /// If the ledger passes, save its last certified state as a snapshot, for the next audit
-    #[arg(long, value_name = "FILE")]
+    /// If the ledger passes, save its last certified state as a snapshot, for the next audit.
+    /// This needs --max-age, because old keys could have signed a false state
+    #[arg(long, value_name = "FILE", requires = "max_age")]
     save: Option<PathBuf>,
     #[command(flatten)]
     requirements: RequirementArgs,

@@ -28,15 +28,20 @@ pub enum AuditError {
     )]
     Gap { first: Seq, last: Seq },
     #[error(
-        "the ledger does not cover the time {0}: it needs a batch from before that time, and all \
-         later ones; add another ledger, or choose another time"
+        "the ledger does not cover the time {0}: it must begin before that time, and have all \
+         later batches; add another ledger, or choose another time"
     )]
     NotCovered(Timestamp),
     #[error(
-        "the ledger has the signatures of checkpoint {0} so late that its state is gone: use another \
-         copy, or save no snapshot"
+        "the ledger begins or resumes with a state that only old keys have signed, so it proves \
+         nothing up to batch {through}: add an earlier ledger, or begin after that batch"
     )]
-    LateCertificate(Seq),
+    DoubtfulStart { through: Seq },
+    #[error(
+        "the ledger lacks the signatures of its checkpoints after number {0}, so it has no recent \
+         state to save: use another copy"
+    )]
+    NoRecentState(Seq),
     #[error(
         "the {input} ends at batch {reached}, before {required}: it is older, or batches were \
          removed; use another copy"

@@ -43,9 +43,8 @@ pub(super) struct ListAudit {
     first: Option<(Seq, Timestamp)>,
     /// The state before the next batch, until the check has begun.
     earlier: Option<Tree>,
-    /// Whether we know that the question's time has not come yet. After a gap, it takes a batch to
-    /// show that.
-    is_surely_early: bool,
+    /// Whether that state is from before the question's time.
+    is_early: bool,
     authors: Authors,
     has_had_keys: bool,
     changes: u64,
@@ -60,7 +59,7 @@ impl ListAudit {
             from: from.unwrap_or_default().max(FIRST_BATCH),
             first: None,
             earlier: None,
-            is_surely_early: true,
+            is_early: true,
             authors: Authors::default(),
             has_had_keys: false,
             changes: 0,
@@ -74,30 +73,35 @@ impl ListAudit {
         event: &ReplayEvent,
         audit: &LedgerAudit,
     ) -> Result<(), AuditError> {
-        match event {
-            ReplayEvent::Batch(batch) => {
-                self.authors.learn(audit.executor()?.state());
-                self.add_batch(batch);
-            }
-            ReplayEvent::State { after, seq } => self.is_surely_early &= after == seq,
-            _ => return Ok(()),
+        if !matches!(event, ReplayEvent::Batch(_) | ReplayEvent::State { .. }) {
+            return Ok(());
+        }
+        let executor = audit.executor()?;
+        if let ReplayEvent::Batch(batch) = event {
+            self.authors.learn(executor.state());
+            self.add_batch(batch);
         }
         if self.first.is_none() {
-            self.earlier = Some(audit.executor()?.state().tree().clone());
+            self.earlier = Some(executor.state().tree().clone());
+            // A restored cluster has no time at first, although its keys have a past.
+            let time = executor.agreed().time;
+            let has_time = time > Timestamp(0) || !is_restored(audit);
+            self.is_early = has_time && self.question.since.is_some_and(|since| time < since);
         }
         Ok(())
     }
 
     fn add_batch(&mut self, batch: &ExecutedBatch) {
-        if self.first.is_none() && self.begins_with(batch) {
+        let is_first = match self.question.since {
+            Some(since) => self.is_early && batch.time >= since,
+            None => batch.seq >= self.from,
+        };
+        if self.first.is_none() && is_first {
             self.first = Some((batch.seq, batch.time));
             if let Some(earlier) = self.earlier.take() {
                 self.judge_keys_in(&RawSnapshot::new(&earlier));
             }
         }
-        let is_early = self.question.since.is_some_and(|since| batch.time < since);
-        self.is_surely_early = is_early && (self.is_surely_early || batch.batch.is_some());
-
         for operation in &batch.executed.operations {
             for (event, change) in Vec::from_iter(changes_by(operation, &self.authors)) {
                 if event.key.starts_with(&self.question.prefix) {
@@ -108,15 +112,6 @@ impl ListAudit {
                     }
                 }
             }
-        }
-    }
-
-    /// The time in a state is not enough to show that a gap has ended before the auditor's time.
-    /// Old keys could sign a state with an earlier time, and the next batch would overwrite that lie.
-    fn begins_with(&self, batch: &ExecutedBatch) -> bool {
-        match self.question.since {
-            Some(since) => batch.time >= since && self.is_surely_early,
-            None => batch.seq >= self.from,
         }
     }
 
@@ -161,7 +156,7 @@ impl ListAudit {
             return Err(AuditError::WithoutConsent { prefix: name, consent, table });
         }
 
-        let is_restored = audit.replay().verifier().epoch().genesis().origin.is_some();
+        let is_restored = is_restored(audit);
         let later_start = self.first.filter(|(seq, _)| *seq > FIRST_BATCH && !consent.is_none());
         let period = match (later_start, since) {
             (Some(_), Some(since)) => format!(" SINCE {since}"),
@@ -195,6 +190,10 @@ impl ListAudit {
         let keys = items.iter().map(line).collect();
         Ok(Verdict { report: report.answering(verdict + ".", proven, not_proven), keys })
     }
+}
+
+fn is_restored(audit: &LedgerAudit) -> bool {
+    audit.replay().verifier().epoch().genesis().origin.is_some()
 }
 
 fn count_keys(count: usize) -> String {

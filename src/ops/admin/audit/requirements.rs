@@ -41,6 +41,9 @@ impl Requirements {
                 last: gap.last,
             });
         }
+        if from.is_some_and(|from| from <= audit.doubtful_through()) {
+            return Err(AuditError::DoubtfulStart { through: audit.doubtful_through() });
+        }
         let reached = audit.coverage().reached();
         if let Some(required) = from.max(self.through).filter(|required| reached < *required) {
             return Err(AuditError::EndsEarly { input, reached, required });

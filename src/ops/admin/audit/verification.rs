@@ -79,8 +79,7 @@ impl CertifiedState {
         }
         self.0 = self.0.split_off(&audit.replay().certified());
         if self.0.len() > MAX_KEPT_STATES {
-            let oldest_uncertified = *self.0.keys().nth(1).expect("there are several");
-            self.0.remove(&oldest_uncertified);
+            self.0.pop_first();
         }
         Ok(())
     }
@@ -94,8 +93,8 @@ impl CertifiedState {
         let replay = audit.replay();
         let seq = replay.certified();
         let tree = self.0.get(&seq).filter(|_| seq > Seq::GENESIS);
-        if tree.is_none() && seq > Seq::GENESIS {
-            return Err(AuditError::LateCertificate(seq));
+        if tree.is_none() && (seq > Seq::GENESIS || self.0.len() == MAX_KEPT_STATES) {
+            return Err(AuditError::NoRecentState(seq));
         }
         let proofs = replay.epoch_proofs().iter().cloned().map(LedgerRecord::Epoch);
         let is_start_of_epoch = replay.verifier().epoch().start() == seq;

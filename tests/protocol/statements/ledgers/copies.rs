@@ -39,14 +39,15 @@ impl Ledger {
             if jumps {
                 let later = (seq + 1..=end).filter(|seq| history.steps[*seq].checkpoint.is_some());
                 let Some(&state) = random.pick(&Vec::from_iter(later.take(3))) else { break };
-                ledger.add_state(history, state);
+                ledger.add_state(history, state, true);
                 (seq, late) = (state, None);
             } else {
                 seq += 1;
                 let step = &history.steps[seq];
                 ledger.records.extend(step.record.clone());
                 ledger.batches.insert(seq);
-                if step.end_of_epoch.is_some() {
+                // At the very end, a plain checkpoint can stand in for the proof of an epoch.
+                if step.end_of_epoch.is_some() && (seq < end || random.in_thousand(400)) {
                     late = None;
                     ledger.add_epochs(history, seq);
                 } else if step.checkpoint.is_some() {
@@ -64,11 +65,12 @@ impl Ledger {
         ledger
     }
 
-    /// What a snapshot has that an audit has saved at this checkpoint.
-    pub fn of_snapshot(history: &History, seq: usize) -> Ledger {
+    /// What a snapshot has that an audit has saved at this checkpoint. If an epoch ends there, the
+    /// audit may not have had the proof of that.
+    pub fn of_snapshot(history: &History, seq: usize, has_proof: bool) -> Ledger {
         let mut ledger = Ledger::default();
         if seq > 0 {
-            ledger.add_state(history, seq);
+            ledger.add_state(history, seq, has_proof);
         }
         ledger
     }
@@ -84,12 +86,12 @@ impl Ledger {
         }
     }
 
-    fn add_state(&mut self, history: &History, seq: usize) {
-        self.add_epochs(history, seq);
+    fn add_state(&mut self, history: &History, seq: usize, has_proof: bool) {
+        self.add_epochs(history, if has_proof { seq } else { seq - 1 });
         let step = &history.steps[seq];
         let (certificate, tree) = step.checkpoint.as_ref().expect("a checkpoint");
         self.records
-            .push(LedgerRecord::State(step.end_of_epoch.is_none().then(|| certificate.clone())));
+            .push(LedgerRecord::State((!self.epochs.contains(&seq)).then(|| certificate.clone())));
         self.records.extend(state_records(tree));
         self.states.insert(seq);
         self.certified.insert(seq);
@@ -101,6 +103,8 @@ impl Ledger {
 pub struct Extent {
     /// The batches that are there, after any that the auditor has asked to leave out.
     pub batches: BTreeSet<usize>,
+    /// The states that nothing but their signatures vouches for.
+    pub states_after_gaps: Vec<usize>,
     pub end: usize,
     pub certified: usize,
     pub epochs: usize,
@@ -115,7 +119,9 @@ impl Extent {
         };
         let batches = union(|ledger| &ledger.batches).split_off(&(start + 1));
         let states = union(|ledger| &ledger.states);
+        let is_after_gap = |seq: &usize| *seq > start && !batches.contains(seq);
         Extent {
+            states_after_gaps: states.iter().copied().filter(is_after_gap).collect(),
             end: batches.iter().chain(&states).max().copied().unwrap_or(0),
             batches,
             certified: union(|ledger| &ledger.certified).pop_last().unwrap_or(0),

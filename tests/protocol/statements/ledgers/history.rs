@@ -163,6 +163,13 @@ impl History {
         self.steps.last().expect("there is a first state")
     }
 
+    /// Whether the cluster has agreed on any time by this number. The null batch has none.
+    pub fn has_time(&self, seq: usize) -> bool {
+        self.steps[..=seq]
+            .iter()
+            .any(|step| matches!(step.record, Some(LedgerRecord::Decided(_, Some(_)))))
+    }
+
     fn revision(&self) -> u64 {
         StoreSummary::of(&RawSnapshot::new(self.executor.state().tree())).revision
     }

@@ -55,6 +55,7 @@ enum Finding {
     MayBeForgotten,
     Empty,
     Incomplete,
+    Doubtful,
     Outdated,
     Undone,
     NoSuchList,
@@ -160,39 +161,37 @@ impl Oracle<'_> {
     fn first_batch(&self, question: &Question) -> usize {
         let steps = &self.history.steps;
         let Some(since) = question.since else { return question.from.unwrap_or(1).max(1) };
-        let has_time = |seq: usize| {
-            steps[1..=seq]
-                .iter()
-                .any(|step| matches!(step.record, Some(LedgerRecord::Decided(_, Some(_)))))
-        };
-        (1..steps.len())
-            .find(|seq| has_time(*seq) && steps[*seq].time >= since)
-            .unwrap_or(steps.len())
+        let is_due = |seq: &usize| self.history.has_time(*seq) && steps[*seq].time >= since;
+        (1..steps.len()).find(is_due).unwrap_or(steps.len())
     }
 
     fn is_complete(&self, question: &Question) -> bool {
-        let mut first = self.first_batch(question);
-        if question.since.is_some() {
-            // Only a signed batch shows that the time had not come before.
-            let is_dated = |seq: &usize| {
-                matches!(self.history.steps[*seq].record, Some(LedgerRecord::Decided(_, Some(_))))
-            };
-            if first > self.extent.end {
-                return false;
-            }
-            first = (1..first).rfind(is_dated).unwrap_or(1);
-        }
-        (question.parties.is_empty() && question.from.is_none())
-            || self.extent.is_unbroken_from(first)
+        let first = self.first_batch(question);
+        // A restored cluster cannot speak for the time before its first request.
+        let has_past =
+            self.history.base.is_none() || self.history.has_time((first - 1).min(self.extent.end));
+        let needs_batches = !question.parties.is_empty() || question.from.is_some();
+        !needs_batches
+            || (self.extent.is_unbroken_from(first) && (has_past || question.since.is_none()))
+    }
+
+    /// Whether a state that only old keys have signed leads to a batch in question.
+    fn is_doubtful(&self, question: &Question) -> bool {
+        let needs_batches = !question.parties.is_empty() || question.from.is_some();
+        let ends_epoch = |seq: &usize| self.history.steps[*seq].end_of_epoch.is_some();
+        let end_after = |state: &usize| (*state..self.history.steps.len()).find(ends_epoch);
+        let within_epochs = self.extent.states_after_gaps.iter().filter(|state| !ends_epoch(state));
+        let end = within_epochs.filter_map(end_after).max();
+        needs_batches
+            && self.known_epochs > 0
+            && end.is_some_and(|end| self.first_batch(question) <= end)
     }
 
     fn is_outdated(&self, question: &Question) -> bool {
         let Some(max_age) = question.max_age else { return false };
         let time = self.history.steps[self.extent.end].time.0;
         let [began, ended] = question.run;
-        let has_time = self.history.steps[..=self.extent.end]
-            .iter()
-            .any(|step| matches!(step.record, Some(LedgerRecord::Decided(_, Some(_)))));
+        let has_time = self.history.has_time(self.extent.end);
         let is_recent = has_time && (began.0 - max_age.0..=ended.0 + max_age.0).contains(&time);
         !is_recent || self.extent.epochs < self.known_epochs || question.kept_by_restore.is_some()
     }
@@ -208,6 +207,9 @@ impl Oracle<'_> {
         }
         if !self.is_complete(question) {
             return Finding::Incomplete;
+        }
+        if self.is_doubtful(question) {
+            return Finding::Doubtful;
         }
         if self.is_outdated(question) {
             return Finding::Outdated;
@@ -271,6 +273,7 @@ impl Oracle<'_> {
                     | AuditError::NotCovered(_),
                 ),
             )
+            | (Doubtful | Incomplete, Err(AuditError::DoubtfulStart { .. }))
             | (Outdated, Err(AuditError::Outdated(_)))
             | (Undone, Err(AuditError::Undone { .. }))
             | (NoSuchList, Err(AuditError::UnknownPrefix(_))) => {}
@@ -346,14 +349,20 @@ fn write_file(path: &Path, kind: LedgerFileKind, cluster: ClusterId, records: &[
     std::fs::write(path, writer.finish().expect("memory")).expect("a writable disk");
 }
 
-/// Returns the number and the file of the snapshot that the audit has saved.
+/// The snapshot that an audit has saved.
+struct Saved {
+    seq: usize,
+    path: PathBuf,
+    contents: Ledger,
+}
+
 fn audit_once(
     history: &History,
     directory: &Path,
-    snapshot: Option<&(usize, PathBuf)>,
+    snapshot: Option<Saved>,
     random: &mut Random,
     findings: &mut BTreeSet<Finding>,
-) -> Option<(usize, PathBuf)> {
+) -> Saved {
     let cluster = history.cluster.genesis.cluster();
     let mut ledgers =
         Vec::from_iter((0..random.between(1, 3)).map(|_| Ledger::draw(history, random)));
@@ -366,8 +375,9 @@ fn audit_once(
         directories.push(if is_collected { directory.to_owned() } else { own });
     }
     directories.dedup();
-    let start = snapshot.map(|(seq, _)| *seq);
-    ledgers.extend(start.map(|seq| Ledger::of_snapshot(history, seq)));
+    let start = snapshot.as_ref().map(|saved| saved.seq);
+    let path = snapshot.as_ref().map(|saved| saved.path.clone());
+    ledgers.extend(snapshot.map(|saved| saved.contents));
     let extent = Extent::of(&ledgers, start.unwrap_or(0), history);
 
     let mut proofs =
@@ -375,8 +385,7 @@ fn audit_once(
     proofs.truncate(if random.in_thousand(700) { usize::MAX } else { 0 });
     let oracle = Oracle { history, extent, known_epochs: proofs.len() };
     let genesis = history.cluster.genesis.with_epoch_proofs(proofs, Ed25519).expect("valid proofs");
-    let path = snapshot.map(|(_, path)| path.as_path());
-    let opened = LedgerAudit::history(&directories, path, genesis, Arc::new(KeyValue));
+    let opened = LedgerAudit::history(&directories, path.as_deref(), genesis, Arc::new(KeyValue));
     let (mut audit, claimed_start) = opened.expect("valid files");
     assert_eq!(claimed_start.map(|seq| seq.0 as usize), start);
 
@@ -400,11 +409,13 @@ fn audit_once(
 
     let (seq, records) = state.to_snapshot(&audit).expect("a certified state");
     let records = Vec::from_iter(records);
-    assert_eq!(seq.0 as usize, oracle.extent.certified);
-    assert!(records == Ledger::of_snapshot(history, oracle.extent.certified).records);
-    let saved = directory.join("saved.snapshot");
-    write_file(&saved, LedgerFileKind::Snapshot, cluster, &records);
-    Some((oracle.extent.certified, saved))
+    let seq = seq.0 as usize;
+    assert_eq!(seq, oracle.extent.certified);
+    let forms = [true, false].map(|has_proof| Ledger::of_snapshot(history, seq, has_proof));
+    let contents = forms.into_iter().find(|form| form.records == records).expect("the true state");
+    let path = directory.join("saved.snapshot");
+    write_file(&path, LedgerFileKind::Snapshot, cluster, &records);
+    Saved { seq, path, contents }
 }
 
 #[test]
@@ -423,10 +434,11 @@ fn audit_proves_exactly_the_true_claims_that_its_ledgers_show() {
         let mut saved = None;
         for round in 0..ROUNDS {
             // A snapshot of the history's very end would leave nothing to audit.
-            let snapshot =
-                saved.filter(|(seq, _)| seq + 2 < history.steps.len() && random.in_thousand(600));
+            let snapshot = saved.filter(|saved: &Saved| {
+                saved.seq + 2 < history.steps.len() && random.in_thousand(600)
+            });
             let directory = directory.path().join(round.to_string());
-            saved = audit_once(&history, &directory, snapshot.as_ref(), random, &mut findings);
+            saved = Some(audit_once(&history, &directory, snapshot, random, &mut findings));
         }
         causes.extend(history.causes);
     }
@@ -438,6 +450,7 @@ fn audit_proves_exactly_the_true_claims_that_its_ledgers_show() {
         MayBeForgotten,
         Empty,
         Incomplete,
+        Doubtful,
         Outdated,
         Undone,
         NoSuchList,
