@@ -146,7 +146,7 @@ class Cluster:
 
     def __init__(self, resources):
         self.resources = resources
-        options = "--dir . --set checkpoint_interval=8 --set window=16 --set result_bytes=1088KiB"
+        options = "--dir . --set checkpoint_interval=8 --set window=16 --set result_bytes=1MiB"
         dev = resources.enter_context(quorate_dev.start(*options.split(), binary=BINARY))
         self.gateway = dev.gateway
         self.printed = dev.printed
@@ -491,7 +491,7 @@ def check_large_values(cluster):
 
 
 def check_dropped_result(cluster):
-    cluster.http_receipt("put", key=to_base64("big"), value=to_base64("x" * 1_200_000))
+    cluster.http_receipt("put", key=to_base64("big"), value=to_base64("x" * (1 << 20)))
     put = cluster.http_receipt("put", key=to_base64("big"), value=to_base64("small"), prev_kv=True)
     assert cluster.run("get big")["value"] == "small"
     facts = check(cluster, "result too large", put, [written("big", "small")], [written("big", "x")])
