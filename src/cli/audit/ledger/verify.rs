@@ -37,7 +37,7 @@ use std::sync::Arc;
   quorate ledger verify audit --cluster cluster.toml --cluster-id $ID \\
       --prefix signers/ --consent-of acme,bolt,cora --needed 2 --max-age 10m
   quorate ledger verify audit --config client.toml --require-from 1
-  quorate ledger verify old new --config client.toml --max-age 10m \
+  quorate ledger verify old new --config client.toml --max-age 10m \\
       --since-snapshot 2030.snapshot --save 2031.snapshot
 
 Exits with 4 if verification fails, or if the ledger does not prove what you ask. Exits with 1 if
