@@ -764,7 +764,7 @@ def check_ended_epoch(cluster, of_epoch_0):
     current_file = cluster.current_file()
     assert judge("epoch 1", VALID, of_epoch_1, cluster.first_file, trusted)["epoch"] == 1
     ended = judge("epoch 0", VALID, of_epoch_0, current_file, f"{trusted} {written('debt', '1000')}")
-    assert "has ended" in ended["not_proven"]["time_of_signing"] and "epoch" not in ended["verdict"], ended
+    assert "have since replaced" in ended["not_proven"]["time_of_signing"] and "epoch" not in ended["verdict"], ended
 
     file = decode(of_epoch_0)
     file.claim.seq = 1_000_000

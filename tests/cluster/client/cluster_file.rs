@@ -275,9 +275,13 @@ async fn backups_of_an_ended_epoch_are_marked() {
     assert!(refusal.contains("leave out decided batches"), "{refusal}");
     let restored = run("snapshot restore --dir new snapshot --until-seq 1");
     assert!(restored.contains("the cluster file proves that an epoch began"), "{restored}");
-    for shown in [restored, run("ledger verify ledger"), run("snapshot verify snapshot")] {
+    assert!(
+        restored.to_lowercase().contains("has ended") && !restored.contains("were decided"),
+        "{restored}"
+    );
+    for shown in [run("ledger verify ledger"), run("snapshot verify snapshot")] {
         assert!(
-            shown.to_lowercase().contains("has ended") && !shown.contains("were decided"),
+            shown.contains("have since replaced") && !shown.contains("were decided"),
             "{shown}"
         );
     }

@@ -458,7 +458,7 @@ fn idle_gateway_refuses_forgery_of_an_ended_epoch() {
     let (code, report) = verify(receipts.genuine);
     assert_eq!(code, 200, "{report}");
     assert_eq!(report["current_epoch"], 1);
-    assert_has(&report["not_proven"]["time_of_signing"].to_string(), &["has ended"]);
+    assert_has(&report["not_proven"]["time_of_signing"].to_string(), &["have since replaced"]);
 }
 
 #[test]

@@ -267,7 +267,7 @@ fn running_console_refuses_forgery_of_an_ended_epoch() {
     assert_eq!(verify(&receipts.forged)["is_valid"], false);
     let genuine = verify(&receipts.genuine);
     assert_eq!(genuine["is_valid"], true);
-    assert!(genuine["facts"].to_string().contains("signatures has ended"), "{genuine}");
+    assert!(genuine["facts"].to_string().contains("have since replaced"), "{genuine}");
 }
 
 #[test]
