@@ -10,6 +10,7 @@ of a restored cluster, and disguises a proposal.
 
 import base64
 import contextlib
+import itertools
 import json
 import os
 import re
@@ -379,7 +380,7 @@ def require_refusal(line, words):
 
 def remove_origin(cluster_file):
     """Only a restored cluster may number its first clients freely."""
-    numbers = iter(range(len(PARTIES)))
+    numbers = itertools.count()
     renumbered = re.sub(r"(?<=\[\[client\]\]\nid = )\d+", lambda _: str(next(numbers)), cluster_file)
     return re.sub(r"(?s)\[restored\].*?\n\n", "", renumbered)
 
