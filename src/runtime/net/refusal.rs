@@ -98,7 +98,7 @@ pub enum ConnectionRefusal {
         version: u16,
     },
     /// The peer's hello and its TLS key name different members. This text must not change, because
-    /// [`ConnectionRefusal::revealed_id`] reads it.
+    /// `ConnectionRefusal::revealed_id` reads it.
     #[error("it claims to be {claimed}, but has the TLS key of {shown}: correct its configuration")]
     IdentityMismatch {
         /// The member in the hello.
