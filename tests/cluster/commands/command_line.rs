@@ -466,8 +466,9 @@ fn client_is_added_gets_new_keys_and_is_revoked() {
     let manage = |arguments: &[&str]| {
         let output =
             processes.run(&[&["client"], arguments, &["--admin-key", &admin_key]].concat());
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        (output.status.code(), stderr)
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let warnings = stderr.lines().filter(|line| !line.starts_with("Wrote the keys of "));
+        (output.status.code(), warnings.collect::<String>())
     };
     let put = |directory: &str, timeout: &str| {
         let config = format!("{}/config/billing.toml", path(directory));

@@ -313,7 +313,7 @@ async fn parties_restore_two_disks_from_before_the_first_checkpoint() {
     assert!(expect_exit(layout, 0, &second).contains("those that it had last stay valid"));
     expect_exit(layout, 0, "party join second/cluster.toml --dir bolt --trust-copy");
     let file = ClusterFile::load(&layout.directory.join("second/cluster.toml")).expect("a file");
-    assert_eq!(file.genesis().client_ids(), [2, 3, 4, 5].map(ClientId));
+    assert_eq!(file.genesis().client_ids(), Vec::from_iter((2..18).map(ClientId)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -61,10 +61,11 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     assert!(compare_releases(&cluster, 3, 4).contains("Upgrade no further replica"));
 
     // It then fetches the right state, and computes the later checkpoints like the others.
-    let diverged_at = status_of(&old, 3).await.diverged_at.expect("it has diverged");
+    // It need not have noticed the divergence, because it may have fetched that state first.
+    let checked = status_of(&old, 0).await.executed;
     until("a later checkpoint", async || {
         client.put("after", "the divergence").await.expect("three replicas agree");
-        status_of(&old, 3).await.stable > diverged_at
+        status_of(&old, 3).await.stable > checked
     })
     .await;
     assert!(compare_releases(&cluster, 3, 4).contains("Upgrade no further replica"));
