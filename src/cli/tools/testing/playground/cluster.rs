@@ -416,6 +416,8 @@ impl State {
             replica.is_starting = false;
         } else {
             self.processes.resume(id);
+            // It may have been paused before it had started.
+            replica.is_starting |= replica.latest == Action::Pause && action != Action::Kill;
         }
         replica.latest = action;
         replica.has_ended_by_itself = false;
