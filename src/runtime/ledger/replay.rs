@@ -340,6 +340,11 @@ impl<S: Scheme + Clone> Replay<S> {
         if seq == self.reached {
             self.compare(&certificate)?;
         }
+        // The keys of an epoch can sign its first checkpoint again, but its proof has settled that.
+        let proof = self.epoch_proofs.last().filter(|proof| proof.certificate.seq() == seq);
+        if proof.is_some_and(|proof| !proof.has_checkpoint(&certificate)) {
+            return Err(ReplayError::Diverged(seq));
+        }
         let download = TreeDownload::new(certificate.digest(), Tree::new());
         self.stage = Stage::Loading(seq, Box::new(download));
         self.certificate = Some(certificate);

@@ -74,7 +74,12 @@ impl Totals {
             valid, so check that it reaches as far as you need.";
         let report = match audit.kind() {
             LedgerFileKind::Ledger => {
-                let gaps = "Nothing is known about the operations in the missing batches.";
+                let gaps = if audit.doubtful_through() == Seq::GENESIS {
+                    "Nothing is known about the operations in the missing batches."
+                } else {
+                    "Nothing is known about the missing batches, and old keys could have\n\
+                    hidden what the next ones did. To rule that out, add --require-from."
+                };
                 let missing = fields! { missing_batches: stretches(audit, BatchStatus::Missing) };
                 // A reader who requires the batches from a number on has accepted the earlier gaps.
                 let has_gaps = coverage.gaps().next().is_some() && requirements.from.is_none();

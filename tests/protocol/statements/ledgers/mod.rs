@@ -15,10 +15,10 @@ use quorate_admin::audit::{
 use quorate_core::crypto::{ClusterId, Ed25519};
 use quorate_core::name::Name;
 use quorate_core::random::Random;
-use quorate_core::types::{Seq, Span, Timestamp};
+use quorate_core::types::{Digest, Seq, Span, Timestamp};
 use quorate_kv::KeyValue;
 use quorate_ledger::format::{Header, LedgerFileKind, Writer};
-use quorate_ledger::{LedgerAudit, LedgerRecord};
+use quorate_ledger::{LedgerAudit, LedgerRecord, Replay, ReplayError};
 use quorate_receipt::RequiredConsent;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -459,4 +459,16 @@ fn audit_proves_exactly_the_true_claims_that_its_ledgers_show() {
     ];
     assert_eq!(findings, BTreeSet::from(all), "a finding was never reached");
     assert_eq!(causes.len(), 6, "only these have changed a key: {causes:?}");
+}
+
+/// An audit trusts the first state of an epoch, so that epoch's own keys must have no say about it.
+#[test]
+fn only_its_proof_determines_the_first_state_of_an_epoch() {
+    let first = world::Cluster::of(4);
+    let (second, proof) = first.next_epoch(8);
+    let mut replay = Replay::new(first.genesis, Arc::new(KeyValue), Ed25519);
+    replay.apply(LedgerRecord::Epoch(proof)).expect("a valid proof");
+    let forged = second.any_stable(8, Digest::of(b"a later state"));
+    let refusal = replay.apply(LedgerRecord::State(Some(forged))).err();
+    assert_eq!(refusal, Some(ReplayError::Diverged(Seq(8))));
 }
