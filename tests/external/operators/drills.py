@@ -70,7 +70,10 @@ def volume(story, *parties):
     for party in parties:
         party.host.run(f"""
             systemctl stop quorate
-            umount /var/lib/quorate && rmdir /var/lib/quorate && mv {VOLUME}/data /var/lib/quorate
+            umount /var/lib/quorate
+            # A start without the volume has left some files below it.
+            rm -r /var/lib/quorate
+            mv {VOLUME}/data /var/lib/quorate
             umount {VOLUME} && rmdir {VOLUME}
         """)
         restart(story, party)
