@@ -471,7 +471,9 @@ def outgrow_the_disk_of_a_ledger(story, party):
 def upgrade_one_replica_to_a_faulty_release(story):
     cora = story.parties["cora"]
     install_faulty_release(story, cora)
-    story.propose("acme", "policy set acme/names/ write-once")
+    # This chapter runs twice.
+    cora.host.run("rm -rf /root/theirs")
+    story.propose("acme", f"policy set acme/{'marks' if story.unlucky_party else 'names'}/ write-once")
     reach_checkpoint(story)
     expect_alert(cora.monitor, "QuorateDivergedReplica critical")
 
