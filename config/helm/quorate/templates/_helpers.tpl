@@ -47,6 +47,11 @@ insecure_key_permissions = true
 data = "/var/lib/quorate/data"
 listen = "{{ .Values.listenHost }}:7100"
 admin = "{{ .Values.listenHost }}:7200"
+{{- if not (contains "admin_allowed_hosts" .Values.replica.config) }}
+{{- $name := printf "%s-metrics" (include "quorate.name" .) }}
+{{- $qualified := printf "%s.%s" $name .Release.Namespace }}
+admin_allowed_hosts = {{ list $name $qualified (print $qualified ".svc") (print $qualified ".svc.cluster.local") | toJson }}
+{{- end }}
 {{ .Values.replica.config }}
 {{- end }}
 
