@@ -189,6 +189,8 @@ class Story:
         proposer = proposal.partition("/")[0]
         first, second, *_ = (party for party in self.parties.values() if party.name != proposer)
         words = {"acme/7": proposal, "set data_bytes: 2GiB -> 3GiB": "..."}
+        # In one drill, the host's name no longer leads to it.
+        words["root@cora.example"] = f"root@{second.host.address}"
         self.is_approving = True
         self.guide("proposals.md", words, bolt=first, cora=second).follow("Approve it", "Approve offline")
         self.is_approving = False
