@@ -103,7 +103,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
         role!(
             "alternating-proposer",
             Proposals,
-            Proposal,
+            SeveralProposals,
             "as primary, proposes one of two batches, at random in each message",
             Stateless(primary::alternate)
         ),
