@@ -60,8 +60,9 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     let _new = start_new_release(&cluster, &[3]);
     assert!(compare_releases(&cluster, 3, 4).contains("Upgrade no further replica"));
 
-    // It then fetches the right state, and computes the later checkpoints like the others.
-    // It need not have noticed the divergence, because it may have fetched that state first.
+    // It then fetches the right state, and computes the later checkpoints like the others. It need
+    // not have noticed a divergence: if it has missed the batch of the checkpoint, which the others
+    // delete immediately, then it has never computed a state that it could compare.
     let checked = status_of(&old, 0).await.executed;
     until("a later checkpoint", async || {
         client.put("after", "the divergence").await.expect("three replicas agree");
@@ -73,6 +74,35 @@ async fn upgrade_to_a_faulty_release_stops_after_the_first_replica() {
     let same =
         format!("member verify 2 --ledger ledger --previous {}", env!("CARGO_BIN_EXE_quorate"));
     assert!(old.expect(2, &same).contains("nothing to compare"));
+}
+
+/// The policy is set before the upgrade, so the states differ only because the new release executes
+/// its log again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
+async fn faulty_release_reports_its_divergence_at_the_first_checkpoint_that_it_computes() {
+    let (cluster, mut old) = cluster_of_processes(frequent_checkpoints());
+    old.expect(0, "policy set names/ write-once --admin-key keys/admin-0.key");
+    let set = status_of(&old, 0).await.executed;
+    until("replica 3 has caught up", async || status_of(&old, 3).await.executed >= set).await;
+    old.kill(3);
+    let _new = start_new_release(&cluster, &[3]);
+
+    // Without replica 2, the others cannot leave replica 3 behind, so it fetches no state.
+    old.kill(2);
+    let client = cluster.client(1).await;
+    let checkpoint = frequent_checkpoints().checkpoint_interval;
+    until("replica 3 has computed the checkpoint", async || {
+        order_probe(client.client()).await.expect("three replicas run");
+        status_of(&old, 3).await.executed >= checkpoint
+    })
+    .await;
+
+    old.start(2).expect("the replica starts");
+    until("it has diverged", async || status_of(&old, 3).await.diverged_at == Some(checkpoint))
+        .await;
+    let (_, metrics) = admin::get(old.admin(3), "/metrics").expect("the replica runs");
+    assert!(metrics.contains("quorate_has_diverged 1"), "{metrics}");
 }
 
 /// While a replica of a busy cluster restarts, the others move on. It then fetches a state over
