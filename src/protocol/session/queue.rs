@@ -77,6 +77,8 @@ struct Part {
     waiting: VecDeque<Submission>,
     operations: u64,
     bytes: u64,
+    /// The earliest deadline in `waiting`, which we need after each message.
+    deadline: Option<Instant>,
     /// The bundles from this part that were sent, and have not ended.
     in_progress: usize,
     pacing: Pacing,
@@ -106,6 +108,7 @@ impl Queue {
         part.pacing.on_caller(submission.submitted);
         part.operations += submission.count();
         part.bytes += bytes(&submission.operations);
+        part.deadline = part.deadline.into_iter().chain([submission.deadline]).min();
         part.waiting.push_back(submission);
     }
 
@@ -122,6 +125,7 @@ impl Queue {
                 removed.push(submission.ticket);
                 false
             });
+            part.deadline = part.first_deadline();
         }
         removed
     }
@@ -152,6 +156,7 @@ impl Queue {
             part.operations -= submission.count();
             part.bytes -= bytes(&submission.operations);
         }
+        part.deadline = part.first_deadline();
         part.in_progress += 1;
         part.pacing.on_sent(now);
         Some((sharing, bundle))
@@ -173,11 +178,9 @@ impl Queue {
         self.parts[sharing.index()].pacing.on_done(now, latency, callers);
     }
 
-    /// When the first caller's wait ends. Within a lane, the deadlines are in order.
+    /// When the first caller's wait ends.
     pub(super) fn first_deadline(&self) -> Option<Instant> {
-        let [alone, lanes @ ..] = &self.parts;
-        let first = lanes.iter().filter_map(|lane| lane.waiting.front());
-        alone.waiting.iter().chain(first).map(|submission| submission.deadline).min()
+        self.parts.iter().filter_map(|part| part.deadline).min()
     }
 
     /// When the next bundle becomes due. A bundle that was due at the last check is waiting for a
@@ -192,6 +195,10 @@ impl Queue {
 }
 
 impl Part {
+    fn first_deadline(&self) -> Option<Instant> {
+        self.waiting.iter().map(|submission| submission.deadline).min()
+    }
+
     fn is_due(&self, now: Instant, parameters: &Parameters) -> bool {
         let fills_bundle = self.operations >= parameters.bundle_operations
             || self.bytes >= ENOUGH_BYTES.min(parameters.bundle_bytes / 2);
@@ -242,7 +249,10 @@ mod invariants {
                 counted: parts;
                 fixed: checked_at;
             });
-            for Part { waiting, operations, bytes: size, in_progress: _, pacing: _ } in parts {
+            for part in parts {
+                let Part { waiting, operations, bytes: size, deadline, in_progress: _, pacing: _ } =
+                    part;
+                inspection.recounted("the first deadline", *deadline, part.first_deadline());
                 let limit = MAX_WAITING_OPERATIONS as usize + crate::MAX_READS;
                 inspection.at_most("queued submissions", waiting.len(), limit);
                 let count: u64 = waiting.iter().map(Submission::count).sum();

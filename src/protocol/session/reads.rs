@@ -51,7 +51,7 @@ const MIN_WAIT_FOR_EQUAL: Span = Span::milliseconds(20);
 const MAX_STATE_BYTES: usize = 1 << 10;
 
 /// What the replicas are asked for. It decides which answers are enough.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Query {
     /// The latest data: a quorum must give the same answer, or else the read is ordered (RD-2).
     Latest,
@@ -98,6 +98,11 @@ impl QuorumRead {
     /// their separate answers.
     fn needs_equal_answers(&self) -> bool {
         matches!(self.query, Query::Latest | Query::Past)
+    }
+
+    /// When the read is ordered or fails. No extension of its wait goes beyond its deadline.
+    fn end(&self) -> Instant {
+        self.until.min(self.deadline)
     }
 
     /// The results that the replicas have sent.
@@ -325,6 +330,7 @@ impl Reads {
         now: Instant,
         query: Query,
         operation: Blob,
+        deadline: Instant,
         out: &mut Output,
     ) -> Ticket {
         let timeout = self.settings.first_answer_timeout(query);
@@ -354,7 +360,7 @@ impl Reads {
             until: now.plus(timeout),
             asked: now,
             last_answer: Span::ZERO,
-            deadline: now.plus(self.settings.timeout),
+            deadline,
             query,
         };
         self.by_quorum.insert(number, read);
@@ -571,7 +577,7 @@ impl Reads {
             self.ask_others(number, out);
             self.by_quorum.entry(number).and_modify(|read| read.is_overdue = true);
         }
-        let reads = self.by_quorum.iter().filter(|(_, read)| is_late(read.until));
+        let reads = self.by_quorum.iter().filter(|(_, read)| is_late(read.end()));
         let without_quorum: Vec<RequestNumber> = reads.map(|(number, _)| *number).collect();
         for number in without_quorum {
             match self.by_quorum.get(&number).map(|read| read.query) {
@@ -589,7 +595,7 @@ impl Reads {
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let until =
-            |read: &QuorumRead| read.others_at.map_or(read.until, |others| read.until.min(others));
+            |read: &QuorumRead| read.others_at.map_or(read.end(), |others| read.end().min(others));
         let by_quorum = self.by_quorum.values().map(until);
         let to_order = self.to_order.iter().map(|read| read.deadline);
         by_quorum.chain(to_order).min()

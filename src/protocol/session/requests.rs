@@ -97,16 +97,24 @@ enum Receipts {
     Failed(ReceiptFailure),
 }
 
+/// One caller's part of a bundle.
+struct Caller {
+    /// `None` once the caller has abandoned its operations.
+    ticket: Option<Ticket>,
+    operations: usize,
+    /// `None` once the caller has been told that the outcome is unknown, or has abandoned them.
+    deadline: Option<Instant>,
+}
+
 struct Bundle {
     sharing: Sharing,
-    /// The callers in the order of their operations, each with the count of those. A caller that
-    /// has abandoned its operations has no ticket.
-    callers: Vec<(Option<Ticket>, usize)>,
+    /// The callers in the order of their operations.
+    callers: Vec<Caller>,
     operations: Vec<Blob>,
     outcomes: Vec<Option<Done>>,
     sent_at: Instant,
     sent: Sent,
-    /// `None` once the callers have been told that the outcome is unknown.
+    /// The earliest deadline of its callers, which we need after each message.
     deadline: Option<Instant>,
     receipts: Receipts,
     /// Replicas that refuse to queue the request, and why.
@@ -117,13 +125,17 @@ struct Bundle {
 
 impl Bundle {
     fn tickets(&self) -> impl Iterator<Item = Ticket> {
-        self.callers.iter().filter_map(|(ticket, _)| *ticket)
+        self.callers.iter().filter_map(|caller| caller.ticket)
     }
 
     /// An ordered read has a bundle to itself.
     fn is_read(&self) -> bool {
-        matches!(self.callers[0], (Some(Ticket::Read(_)), _))
+        matches!(self.callers[0].ticket, Some(Ticket::Read(_)))
     }
+}
+
+fn first_deadline(callers: &[Caller]) -> Option<Instant> {
+    callers.iter().filter_map(|caller| caller.deadline).min()
 }
 
 /// All bundles and ordered reads without an outcome.
@@ -370,11 +382,12 @@ impl Requests {
         out: &mut Output,
     ) {
         let wants_receipts = submissions[0].wants_receipts;
-        // The callers share one deadline, which must not be too early for any of them.
-        let deadline = submissions.iter().map(|submission| submission.deadline).max();
-        let caller =
-            |submission: &Submission| (Some(submission.ticket), submission.operations.len());
-        let callers = submissions.iter().map(caller).collect();
+        let callers = Vec::from_iter(submissions.iter().map(|submission| Caller {
+            ticket: Some(submission.ticket),
+            operations: submission.operations.len(),
+            deadline: Some(submission.deadline),
+        }));
+        let deadline = first_deadline(&callers);
         let operations =
             Vec::from_iter(submissions.into_iter().flat_map(|submission| submission.operations));
 
@@ -613,7 +626,7 @@ impl Requests {
     fn decline(&mut self, first: RequestNumber, refusal: SessionRefusal, out: &mut Output) {
         let bundle = self.bundles.get_mut(&first).expect("only open bundles are declined");
         bundle.declined = Some(refusal);
-        self.stop_waiting(first, out);
+        self.stop_waiting(first, Instant(u64::MAX), out);
     }
 
     /// Records the result of an operation, and ends its bundle if it was the last one.
@@ -635,8 +648,8 @@ impl Requests {
     /// Gives each caller of an executed bundle its own results, or requests their receipts first.
     fn on_done(&mut self, first: RequestNumber, bundle: Bundle, out: &mut Output) {
         let mut results = bundle.outcomes.into_iter().flatten();
-        for (ticket, count) in bundle.callers {
-            let mut done = Vec::from_iter(results.by_ref().take(count));
+        for Caller { ticket, operations, .. } in bundle.callers {
+            let mut done = Vec::from_iter(results.by_ref().take(operations));
             let Some(ticket) = ticket else { continue };
             let outcome = match bundle.receipts {
                 Receipts::NotRequested if matches!(ticket, Ticket::Read(_)) => {
@@ -659,14 +672,13 @@ impl Requests {
         }
     }
 
-    /// Reports to the callers that a bundle has no outcome, at the deadline or after a refusal.
-    fn stop_waiting(&mut self, first: RequestNumber, out: &mut Output) {
+    /// Tells the callers whose deadlines are up to `until` that their bundle has no outcome.
+    fn stop_waiting(&mut self, first: RequestNumber, until: Instant, out: &mut Output) {
         let Some(bundle) = self.bundles.get_mut(&first) else { return };
-        if bundle.deadline.take().is_none() {
-            return;
-        }
         let declined = bundle.declined;
-        for ticket in bundle.tickets() {
+        for caller in &mut bundle.callers {
+            let is_late = caller.deadline.take_if(|deadline| *deadline <= until).is_some();
+            let Some(ticket) = caller.ticket.filter(|_| is_late) else { continue };
             let outcome = match ticket {
                 // A signed request cannot be taken back: any replica may still get it executed.
                 Ticket::Submitted(_) => TicketOutcome::Unknown { declined },
@@ -676,6 +688,8 @@ impl Requests {
             };
             out.report(ticket, outcome);
         }
+        bundle.deadline = first_deadline(&bundle.callers);
+
         // A read has no effect, so its outcome does not matter any more.
         if bundle.is_read() {
             self.remove(first);
@@ -688,10 +702,12 @@ impl Requests {
     pub(super) fn abandon(&mut self, ticket: Ticket) -> bool {
         for (&first, bundle) in &mut self.bundles {
             let mut callers = bundle.callers.iter_mut();
-            let Some((own, _)) = callers.find(|(other, _)| *other == Some(ticket)) else {
+            let Some(caller) = callers.find(|caller| caller.ticket == Some(ticket)) else {
                 continue;
             };
-            *own = None;
+            caller.ticket = None;
+            caller.deadline = None;
+            bundle.deadline = first_deadline(&bundle.callers);
             if bundle.tickets().next().is_none() {
                 self.remove(first);
             }
@@ -710,8 +726,8 @@ impl Requests {
             .bundles
             .iter()
             .find(|(_, bundle)| bundle.tickets().any(|other| other == ticket))?;
-        let earlier = bundle.callers.iter().take_while(|(other, _)| *other != Some(ticket));
-        let offset: usize = earlier.map(|(_, count)| count).sum();
+        let earlier = bundle.callers.iter().take_while(|caller| caller.ticket != Some(ticket));
+        let offset: usize = earlier.map(|caller| caller.operations).sum();
         Some((first.0..=first.0 + bundle.operations.len() as u64 - 1, first.0 + offset as u64))
     }
 
@@ -757,7 +773,7 @@ impl Requests {
         let is_late = |deadline: Option<Instant>| deadline.is_some_and(|deadline| deadline <= now);
         let late = self.bundles.iter().filter(|(_, bundle)| is_late(bundle.deadline));
         for first in Vec::from_iter(late.map(|(first, _)| *first)) {
-            self.stop_waiting(first, out);
+            self.stop_waiting(first, now, out);
         }
     }
 
@@ -847,7 +863,8 @@ mod invariants {
                 fixed: sharing, sent_at, deadline, receipts, declined;
             });
             inspection.recounted("the number of outcomes", outcomes.len(), operations.len());
-            let shares = callers.iter().map(|(_, count)| count).sum();
+            let shares = callers.iter().map(|caller| caller.operations).sum();
+            inspection.recounted("the first deadline", self.deadline, first_deadline(callers));
             inspection.recounted("the operations of all callers", shares, operations.len());
         }
     }

@@ -204,7 +204,8 @@ impl<S: Scheme> Session<S> {
     /// request with those of other callers. Call [`Session::send_due`] after the last submission
     /// that is at hand.
     ///
-    /// If they are still unsent at `deadline`, their outcome is [`TicketOutcome::NotSent`].
+    /// Each caller has its own `deadline`. If the operations have no result by then, their outcome
+    /// is [`TicketOutcome::Unknown`], or [`TicketOutcome::NotSent`] if they are still unsigned.
     pub fn submit_shared(
         &mut self,
         now: Instant,
@@ -212,9 +213,9 @@ impl<S: Scheme> Session<S> {
         deadline: Instant,
     ) -> Result<Ticket, SubmitError> {
         let sharing = Sharing::InLane(Lane::of(&operations));
-        let submission = self.admit(now, operations)?;
+        let submission = self.admit(now, operations, deadline)?;
         let ticket = submission.ticket;
-        self.requests.queue.push(sharing, Submission { deadline, ..submission });
+        self.requests.queue.push(sharing, submission);
         Ok(ticket)
     }
 
@@ -246,7 +247,7 @@ impl<S: Scheme> Session<S> {
     /// Submits operations in a request of their own, which waits for no other caller.
     pub fn submit(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Ticket, SubmitError> {
         self.requests.queue.check_room(Sharing::Alone)?;
-        let submission = self.admit(now, operations)?;
+        let submission = self.admit(now, operations, self.deadline_from(now))?;
         Ok(self.send_alone(now, submission))
     }
 
@@ -258,18 +259,28 @@ impl<S: Scheme> Session<S> {
         &mut self,
         now: Instant,
         operations: Vec<Blob>,
+        deadline: Instant,
     ) -> Result<Ticket, SubmitError> {
         self.requests.queue.check_room(Sharing::Alone)?;
-        let submission = self.admit(now, operations)?;
+        let submission = self.admit(now, operations, deadline)?;
         Ok(self.send_alone(now, Submission { wants_receipts: true, ..submission }))
     }
 
-    fn admit(&mut self, now: Instant, operations: Vec<Blob>) -> Result<Submission, SubmitError> {
+    /// The deadline of a call that begins now, and has the timeout of the settings.
+    pub fn deadline_from(&self, now: Instant) -> Instant {
+        now.plus(self.settings.timeout)
+    }
+
+    fn admit(
+        &mut self,
+        now: Instant,
+        operations: Vec<Blob>,
+        deadline: Instant,
+    ) -> Result<Submission, SubmitError> {
         self.requests.check_limits(&operations)?;
         self.check_outcomes_taken()?;
         self.submissions += 1;
         let ticket = Ticket::Submitted(self.submissions);
-        let deadline = now.plus(self.settings.timeout);
         Ok(Submission { ticket, operations, wants_receipts: false, submitted: now, deadline })
     }
 
@@ -290,7 +301,7 @@ impl<S: Scheme> Session<S> {
     ///
     /// The caller must make sure that the operation does not write.
     pub fn read(&mut self, now: Instant, operation: Blob) -> Result<Ticket, SubmitError> {
-        self.ask(now, Query::Latest, operation)
+        self.ask(now, Query::Latest, operation, self.deadline_from(now))
     }
 
     /// Starts a read. The kind of the query decides whom it asks, and which answers are enough.
@@ -299,9 +310,10 @@ impl<S: Scheme> Session<S> {
         now: Instant,
         query: Query,
         operation: Blob,
+        deadline: Instant,
     ) -> Result<Ticket, SubmitError> {
         self.check_read(&operation)?;
-        let ticket = self.reads.ask(now, query, operation, &mut self.out);
+        let ticket = self.reads.ask(now, query, operation, deadline, &mut self.out);
         self.confirm_if_busy(now);
         Ok(ticket)
     }
@@ -352,7 +364,7 @@ impl<S: Scheme> Session<S> {
     pub fn abandon(&mut self, now: Instant, ticket: Ticket) -> bool {
         let was_open = match ticket {
             Ticket::Submitted(_) => self.requests.abandon(ticket) || self.receipts.abandon(ticket),
-            Ticket::Read(number) => self.reads.abandon(number),
+            Ticket::Read(number) => self.reads.abandon(number) || self.requests.abandon(ticket),
         };
         self.advance(now);
         was_open

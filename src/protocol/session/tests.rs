@@ -1,5 +1,6 @@
 //! Tests of a session with correct and faulty replicas.
 
+mod callers;
 mod delivery;
 mod epochs;
 mod numbers;

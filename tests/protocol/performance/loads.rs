@@ -111,9 +111,12 @@ impl Request {
         count_allocations(|| {
             let submitted = match self {
                 Request::Bundle(_) => cluster.session.submit(cluster.now, encoded),
-                Request::Read(query, _) => {
-                    cluster.session.ask(cluster.now, *query, encoded.remove(0))
-                }
+                Request::Read(query, _) => cluster.session.ask(
+                    cluster.now,
+                    *query,
+                    encoded.remove(0),
+                    cluster.session.deadline_from(cluster.now),
+                ),
             };
             submitted.expect("an idle session has room");
             outcome = Some(cluster.complete_request());

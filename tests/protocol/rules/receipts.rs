@@ -168,7 +168,9 @@ fn receipts_prove_execution_to_others() {
         }
         let key = format!("key {round}");
         let operations: Vec<Blob> = vec![put(&key, "1").into(), put(&key, "2").into()];
-        session.submit_with_receipts(world.now, operations).expect("within the limits");
+        session
+            .submit_with_receipts(world.now, operations, session.deadline_from(world.now))
+            .expect("within the limits");
         let outcome = (0..1_000).find_map(|_| {
             exchange_messages(&mut world, &mut session);
             session.take_outcomes().pop()

@@ -35,7 +35,12 @@ fn earlier_data_is_read_from_few_replicas() {
     let query = || ClientMessage::Read(READ, "get".into());
     let one = |replica| (Recipient::One(ReplicaId(replica)), query());
     let read = |client: &mut TestClient| {
-        let ticket = client.session.ask(client.now, Query::Past, "get".into());
+        let ticket = client.session.ask(
+            client.now,
+            Query::Past,
+            "get".into(),
+            client.session.deadline_from(client.now),
+        );
         assert_eq!(client.outgoing(), [one(3), one(0)]);
         ticket.expect("within the limits")
     };
@@ -68,7 +73,10 @@ fn earlier_data_is_read_from_few_replicas() {
     }
     assert!(matches!(client.only_outcome().1, TicketOutcome::Read(_)));
     client.outgoing();
-    client.session.ask(client.now, Query::Past, "get".into()).expect("within the limits");
+    client
+        .session
+        .ask(client.now, Query::Past, "get".into(), client.session.deadline_from(client.now))
+        .expect("within the limits");
     let asked = client.outgoing().into_iter().map(|(to, _)| to);
     assert_eq!(asked.collect::<Vec<_>>(), [0, 1].map(|id| Recipient::One(ReplicaId(id))));
 
@@ -81,7 +89,10 @@ fn earlier_data_is_read_from_few_replicas() {
         assert_eq!(client.outgoing(), [one(1), one(2)]);
         client.deliver(second, answer("x", 0)).expect("asked");
         assert!(matches!(client.only_outcome().1, TicketOutcome::Read(_)));
-        client.session.ask(client.now, Query::Past, "get".into()).expect("within the limits");
+        client
+            .session
+            .ask(client.now, Query::Past, "get".into(), client.session.deadline_from(client.now))
+            .expect("within the limits");
         let asked = client.outgoing().into_iter().map(|(to, _)| to);
         assert_eq!(asked.collect::<Vec<_>>(), asked_next.map(|id| Recipient::One(ReplicaId(id))));
     }
@@ -104,7 +115,10 @@ fn read_counts_first_answer_of_each_replica() {
 #[test]
 fn separate_answers_must_be_small() {
     let mut client = TestClient::with_defaults();
-    client.session.ask(client.now, crate::Query::Each, "get".into()).expect("a small query");
+    client
+        .session
+        .ask(client.now, crate::Query::Each, "get".into(), client.session.deadline_from(client.now))
+        .expect("a small query");
 
     assert_eq!(client.deliver(0, answer(&"x".repeat(1_024), 7)), Ok(()));
     assert_eq!(client.deliver(1, answer(&"x".repeat(1_025), 7)), Err(DropReason::TooLarge));

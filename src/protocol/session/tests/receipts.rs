@@ -43,7 +43,9 @@ pub(super) fn verifier(replicas: u16) -> Verifier<Ed25519> {
 impl TestClient {
     fn submit_with_receipts(&mut self, operations: &[&str]) -> Ticket {
         let operations = operations.iter().map(|operation| Blob::from(*operation)).collect();
-        self.session.submit_with_receipts(self.now, operations).expect("within the limits")
+        self.session
+            .submit_with_receipts(self.now, operations, self.session.deadline_from(self.now))
+            .expect("within the limits")
     }
 
     /// Delivers a receipt signed by one of four replicas.

@@ -58,7 +58,8 @@ const NOT_ACROSS_EPOCHS: &[&str] = &[
 ];
 
 /// These take most of the time.
-const SLOW: &[&str] = &["::random::", "receipts_are_valid", "too_many_untaken", "large_lies"];
+const SLOW: &[&str] =
+    &["::random::", "::callers::", "receipts_are_valid", "too_many_untaken", "large_lies"];
 
 #[test]
 fn quick_tests_pass_in_some_situations() {

@@ -67,7 +67,14 @@ fn only_final_replies_can_be_wrong_answers() {
 #[test]
 fn request_for_receipts_waits_for_final_replies() {
     let mut client = TestClient::new();
-    client.session.submit_with_receipts(client.now, vec!["put".into()]).expect("within the limits");
+    client
+        .session
+        .submit_with_receipts(
+            client.now,
+            vec!["put".into()],
+            client.session.deadline_from(client.now),
+        )
+        .expect("within the limits");
     assert_eq!(client.deliver(0, tentative(0, "ok")), Err(DropReason::Unrequested));
 }
 

@@ -307,7 +307,10 @@ fn refusals_are_reported_after_the_events_before_them() {
 
 /// Starts a revision check, and delivers these responses.
 fn check(client: &mut TestClient, revisions: &[u64]) {
-    client.session.ask(client.now, Query::Revision, "check".into()).expect("within the limits");
+    client
+        .session
+        .ask(client.now, Query::Revision, "check".into(), client.session.deadline_from(client.now))
+        .expect("within the limits");
     for (by, revision) in (0..).zip(revisions) {
         respond(client, by, *revision);
     }

@@ -26,7 +26,9 @@ impl ClientTask {
     /// Whether the task accepts more calls for this lane. If not, it stops reading that lane's
     /// channel, so callers have to wait.
     pub(super) fn has_room(&self, lane: Lane) -> bool {
-        self.calls.waiting.is_empty() && self.session.has_room(lane)
+        // The calls in `waiting` come from the other channel than data. They may have begun later,
+        // so data that waited behind them could miss its deadline.
+        (lane == Lane::Data || self.calls.waiting.is_empty()) && self.session.has_room(lane)
     }
 
     /// Gives a call to the session, or keeps it until the session has room.
@@ -42,10 +44,10 @@ impl ClientTask {
                 self.session.submit_shared(now, operations.clone(), waiting.deadline)
             }
             Call::SubmitWithReceipts(operations, _) => {
-                self.session.submit_with_receipts(now, operations.clone())
+                self.session.submit_with_receipts(now, operations.clone(), waiting.deadline)
             }
             Call::Read(query, operation, _) | Call::ReadEach(query, operation, _) => {
-                self.session.ask(now, *query, operation.clone())
+                self.session.ask(now, *query, operation.clone(), waiting.deadline)
             }
         };
         match submitted {

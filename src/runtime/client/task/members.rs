@@ -81,6 +81,6 @@ impl ClientTask {
     /// in progress.
     pub(super) fn ask_for_epoch(&mut self, now: Instant) -> Option<Ticket> {
         let empty_page = clients::query(ClientId(u32::MAX));
-        self.session.ask(now, Query::Each, empty_page).ok()
+        self.session.ask(now, Query::Each, empty_page, self.session.deadline_from(now)).ok()
     }
 }

@@ -80,9 +80,13 @@ impl World {
         let now = self.now;
         let sent = operation.clone();
         let ticket = match service {
-            Service::WriteWithReceipt => session.submit_with_receipts(now, vec![sent]),
+            Service::WriteWithReceipt => {
+                session.submit_with_receipts(now, vec![sent], session.deadline_from(now))
+            }
             Service::QuorumRead => session.read(now, sent),
-            Service::LatestRevision => session.ask(now, Query::Revision, sent),
+            Service::LatestRevision => {
+                session.ask(now, Query::Revision, sent, session.deadline_from(now))
+            }
         };
         if let Ok(ticket) = ticket {
             self.await_extra(CLIENT, ticket, Purpose::Checkup(service), vec![operation]);

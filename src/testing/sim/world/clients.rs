@@ -325,7 +325,12 @@ impl World {
             }
             2 | 3 if reads => {
                 operations = vec![Blob::from(KvOperation::Revision.to_bytes())];
-                client.session.ask(now, Query::Revision, operations[0].clone())
+                client.session.ask(
+                    now,
+                    Query::Revision,
+                    operations[0].clone(),
+                    client.session.deadline_from(now),
+                )
             }
             0 | 1 | 4..=7 if reads => client.session.read(now, bytes),
             4 => {
@@ -335,7 +340,11 @@ impl World {
                     operations::draw_history(&mut client.random, "t/", client.revision),
                 ];
                 operations.truncate(max as usize);
-                client.session.submit_with_receipts(now, operations.clone())
+                client.session.submit_with_receipts(
+                    now,
+                    operations.clone(),
+                    client.session.deadline_from(now),
+                )
             }
             5..=7 => {
                 steps.clear();
@@ -364,7 +373,11 @@ impl World {
                 }
                 operations.clone_from(&bundle);
                 if client.random.in_thousand(300) {
-                    client.session.submit_with_receipts(now, bundle)
+                    client.session.submit_with_receipts(
+                        now,
+                        bundle,
+                        client.session.deadline_from(now),
+                    )
                 } else {
                     client.session.submit_shared(now, bundle, deadline)
                 }
@@ -625,7 +638,14 @@ impl World {
         let operation = Blob::from(KvOperation::Do(Read::Range(range)).to_bytes());
         let client = &mut self.clients[index];
         let now = self.now;
-        let Ok(ticket) = client.session.ask(now, Query::Past, operation.clone()) else { return };
+        let Ok(ticket) = client.session.ask(
+            now,
+            Query::Past,
+            operation.clone(),
+            client.session.deadline_from(now),
+        ) else {
+            return;
+        };
         client.pending.insert(ticket, Pending { asks_revision: false, ..pending });
         self.coverage.count("read at a revision");
         self.checker.record_submission(self.clients[index].id, ticket, vec![operation]);
