@@ -41,7 +41,7 @@ pub(super) enum Event {
     Start,
     Reply(Reply),
     Checked(Check),
-    /// There is a feed now for the keys that the actor has asked for.
+    /// There may be a feed now for the keys that the actor has asked for, so it should ask again.
     FeedFound,
     /// The actor's question, check or search has failed.
     Failed(Error),

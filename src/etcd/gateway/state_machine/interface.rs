@@ -201,6 +201,13 @@ pub(crate) struct Limits {
     pub(crate) history_readers_of_stream: usize,
     /// Watches that a stream serves in a row without an answer. Each may scan a whole feed.
     pub(crate) silent_watches: usize,
+    /// Time after a change of a feed's keys before it drops those that are no longer used. Each
+    /// change delays its events by a round trip, so keys that are used now and then should stay.
+    pub(crate) narrowing_delay: Span,
+    /// Time without a read after which the mirror stops.
+    pub(crate) mirror_idle: Span,
+    /// Time without a read after which a segment of a full mirror makes room for others.
+    pub(crate) segment_idle: Span,
 }
 
 impl Limits {
@@ -217,5 +224,8 @@ impl Limits {
         history_readers: 64,
         history_readers_of_stream: 8,
         silent_watches: 16,
+        narrowing_delay: Span::seconds(60),
+        mirror_idle: Span::seconds(60),
+        segment_idle: Span::seconds(600),
     };
 }

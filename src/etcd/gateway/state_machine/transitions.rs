@@ -1,7 +1,7 @@
 //! The transitions of the machines, apart from those that every call takes.
 //!
 //! Random tests say nothing about what they never reach. So they count these, and fail if one is
-//! missing. A gateway logs them at the level `trace`.
+//! missing.
 
 macro_rules! transitions {
     ($($group:ident: [$($name:ident,)*])*) => {
@@ -40,6 +40,7 @@ transitions! {
         UnusedFeedEnds,
         FeedResubscribes,
         FeedIsWidened,
+        WideningWaitsForAReply,
         FeedIsNarrowed,
         FeedIsForbidden,
         FeedHasNoPrefix,
@@ -118,7 +119,6 @@ transitions! {
 
 impl Transition {
     pub(super) fn note(self) {
-        tracing::trace!(transition = ?self);
         #[cfg(test)]
         super::tests::note_reached(self);
     }

@@ -10,7 +10,7 @@ use prost::Message;
 use quorate_kv::Event;
 use quorate_state::KeyRange;
 use std::collections::VecDeque;
-use std::mem::{replace, take};
+use std::mem::take;
 use std::ops;
 
 /// Memory of a change besides its keys and values: its slot in the queue, and up to eight
@@ -135,11 +135,15 @@ impl Feed {
 
     /// Also follows these keys from now on. The feed's watch in the cluster must then start again.
     pub(super) fn widen(&mut self, keys: &KeyRange) {
-        self.after = self.complete_after(&self.keys);
+        // We remember one widening. Several at the same revision count as one, so that the watches
+        // which were running before them keep the changes that they have not been sent yet.
+        if self.widened.as_ref().is_none_or(|(_, through)| *through < self.through) {
+            self.after = self.complete_after(&self.keys);
+            self.widened = Some((self.keys.clone(), self.through));
+        }
         let wanted = if self.widenings < MAX_WIDENINGS { keys } else { &self.readable };
-        let wider = self.enclosing(wanted, &self.keys);
+        self.keys = self.enclosing(wanted, &self.keys);
         self.widenings += 1;
-        self.widened = Some((replace(&mut self.keys, wider), self.through));
     }
 
     /// Follows only the keys that the subscribers need. Returns whether those are fewer than

@@ -8,6 +8,11 @@
 //! begins with the keys of its first user, and is *widened* to the prefix that they share with the
 //! keys of each further one. It lacks the earlier changes of the added keys, which therefore come
 //! from the history, too.
+//!
+//! A widening restarts the feed's watch in the cluster, and drops the reply that is on its way. If
+//! widenings followed each other within a round trip, the feed would stand still until a compaction
+//! overtook it, which would cancel all its watches. So a feed that has restarted, and is known to be
+//! behind, is not widened again before its reply.
 
 mod feed;
 mod previous;
@@ -39,10 +44,6 @@ const FIRST_UPDATE: Span = Span::milliseconds(10);
 /// Minimum lifetime of a feed, so that short watches share it.
 const MIN_LIFETIME: Span = Span::seconds(2);
 
-/// Time after a change of a feed's keys before it drops those that are no longer used. Each change
-/// delays its events by a round trip, so keys that are used now and then should stay.
-const NARROWING_DELAY: Span = Span::seconds(60);
-
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct FeedId(u64);
 
@@ -73,6 +74,8 @@ pub(super) struct Feeds {
     subscribed: BTreeMap<SubscriberId, FeedId>,
     mirrored: Option<FeedId>,
     awaiting_news: BTreeSet<CallId>,
+    /// Those who wait for a feed's reply, in order to widen that feed.
+    awaiting_widening: BTreeSet<Actor>,
 }
 
 impl Feeds {
@@ -84,8 +87,9 @@ impl Feeds {
         &mut self.running.get_mut(&id).expect("a feed runs while it is used").feed
     }
 
-    /// A feed that follows these keys, which may have been widened for them. If there is none, begins
-    /// to start one after a revision, and later tells the actor how that has ended.
+    /// A feed that follows these keys, which may have been widened for them. If there is none yet,
+    /// the actor is told when to ask again, or why there will be none. A new feed begins `after` a
+    /// revision that the store has reached.
     pub(super) fn find_or_start(
         &mut self,
         keys: &KeyRange,
@@ -93,16 +97,17 @@ impl Feeds {
         actor: Actor,
         context: &mut Context,
     ) -> Option<FeedId> {
-        let found = self.find(keys);
-        if let Some(id) = found {
-            self.widen(id, keys, context);
-        } else {
-            let id = FeedId(context.new_number());
-            let search = Search::new(actor, keys.clone(), after);
-            context.ask(Actor::Search(id), search.question());
-            self.searches.insert(id, search);
+        match self.find(keys) {
+            Some(id) if self.widen(id, keys, after, context) => return Some(id),
+            Some(_) => drop(self.awaiting_widening.insert(actor)),
+            None => {
+                let id = FeedId(context.new_number());
+                let search = Search::new(actor, keys.clone(), after);
+                context.ask(Actor::Search(id), search.question());
+                self.searches.insert(id, search);
+            }
         }
-        found
+        None
     }
 
     fn find(&self, keys: &KeyRange) -> Option<FeedId> {
@@ -110,14 +115,27 @@ impl Feeds {
     }
 
     /// Makes a feed follow these keys, unless it does so already. It [must be allowed
-    /// to](Feed::may_follow).
-    pub(super) fn widen(&mut self, id: FeedId, keys: &KeyRange, context: &mut Context) {
+    /// to](Feed::may_follow). Returns false if that must wait for the feed's next reply.
+    pub(super) fn widen(
+        &mut self,
+        id: FeedId,
+        keys: &KeyRange,
+        latest: u64,
+        context: &mut Context,
+    ) -> bool {
         let Running { feed, stage, since } = self.running.get_mut(&id).expect("it is used");
         if feed.keys().covers(keys) {
-            return;
+            return true;
+        }
+
+        // An idle store sends no reply, so we wait only if it has passed the feed's revision.
+        if *stage == Stage::Resubscribed && feed.through() < latest {
+            Transition::WideningWaitsForAReply.note();
+            return false;
         }
         Transition::FeedIsWidened.note();
         feed.widen(keys);
+        tracing::info!(keys = ?feed.keys(), "follows more keys");
         *since = context.now;
 
         // The new question replaces the old one, whose next reply would lack the added keys. In the
@@ -125,6 +143,13 @@ impl Feeds {
         if matches!(stage, Stage::Following | Stage::Resubscribed) {
             *stage = Stage::Resubscribed;
             context.ask(Actor::Feed(id), Question::Watch(feed.topic()));
+        }
+        true
+    }
+
+    fn resume_widenings(&mut self, context: &mut Context) {
+        for actor in take(&mut self.awaiting_widening) {
+            context.tell(actor, Event::FeedFound);
         }
     }
 
@@ -148,6 +173,7 @@ impl Feeds {
     }
 
     fn start(&mut self, id: FeedId, feed: Feed, context: &mut Context) {
+        tracing::info!(keys = ?feed.keys(), "follows keys");
         context.ask(Actor::Feed(id), Question::Watch(feed.topic()));
         context.set_timer(Actor::Feed(id), FIRST_UPDATE);
         self.running.insert(id, Running { feed, stage: Stage::Following, since: context.now });
@@ -200,15 +226,19 @@ impl Feeds {
         let is_used = feed.has_subscribers() || is_mirrored;
         if !is_used && context.now.since(*since) >= MIN_LIFETIME {
             Transition::UnusedFeedEnds.note();
+            tracing::info!(keys = ?feed.keys(), "no longer follows keys");
             context.outputs.push_back(Output::Free(Box::new(self.running.remove(&id))));
+            self.resume_widenings(context);
             return context.end(actor);
         }
         context.set_timer(actor, UPDATE_INTERVAL);
         // The mirror may hold any key of its feed.
-        let may_narrow = !is_mirrored && context.now.since(*since) >= NARROWING_DELAY;
+        let may_narrow =
+            !is_mirrored && context.now.since(*since) >= context.limits.narrowing_delay;
         let must_ask = match stage {
             Stage::Following if may_narrow && feed.narrow() => {
                 Transition::FeedIsNarrowed.note();
+                tracing::info!(keys = ?feed.keys(), "follows fewer keys");
                 *since = context.now;
                 feed.update_previous();
                 true
@@ -246,6 +276,7 @@ impl Feeds {
         for call in take(&mut self.awaiting_news) {
             context.tell(Actor::Call(call), Event::News);
         }
+        self.resume_widenings(context);
     }
 
     /// Tells a call when any feed next advances or ends.
@@ -294,10 +325,12 @@ impl Feeds {
             && self.searches.is_empty()
             && self.subscribed.is_empty()
             && self.awaiting_news.is_empty()
+            && self.awaiting_widening.is_empty()
     }
 
     pub(super) fn forget_call(&mut self, call: CallId) {
         self.awaiting_news.remove(&call);
+        self.awaiting_widening.remove(&Actor::Call(call));
         while let Some((subscriber, _)) =
             self.subscribed.range((call, i64::MIN)..=(call, i64::MAX)).next()
         {

@@ -7,18 +7,12 @@ use crate::state_machine::feeds::{FeedId, Feeds, Found};
 use crate::state_machine::transitions::Transition;
 use crate::state_machine::{PAUSE, Page, Question, Reply};
 use prost::Message;
-use quorate_core::types::{Instant, Span};
+use quorate_core::types::Instant;
 use quorate_kv::Range;
 use quorate_session::mirror::keys_of_page;
 use quorate_state::KeyRange;
 use std::collections::VecDeque;
 use std::mem::replace;
-
-/// Time without a read after which the mirror stops.
-const MAX_IDLE: Span = Span::seconds(60);
-
-/// Time without a read after which a segment of a full mirror makes room for others.
-const MAX_UNUSED: Span = Span::seconds(600);
 
 /// Maximum misses that wait for the read-ahead. The next read of any further keys tries again.
 const MAX_MISSES: usize = 64;
@@ -80,10 +74,10 @@ impl Active {
         feeds: &mut Feeds,
         context: &mut Context,
     ) -> Option<Excerpt> {
-        if !feeds.get(self.feed).may_follow(&range.keys) {
+        let may_follow = feeds.get(self.feed).may_follow(&range.keys);
+        if !may_follow || !feeds.widen(self.feed, &range.keys, latest, context) {
             return None;
         }
-        feeds.widen(self.feed, &range.keys, context);
         self.last_read = context.now;
         self.bytes_at_last_read = self.segments.bytes();
         self.unread_bytes = 0;
@@ -101,7 +95,7 @@ impl Active {
             Transition::MirrorLosesItsRight.note();
             return false;
         }
-        if context.now.since(self.last_read) > MAX_IDLE {
+        if context.now.since(self.last_read) > context.limits.mirror_idle {
             Transition::IdleMirrorStops.note();
             return false;
         }
@@ -126,7 +120,8 @@ impl Active {
     }
 
     pub(super) fn evict_unused(&mut self, context: &Context) {
-        self.segments.evict_unused(Instant(context.now.0.saturating_sub(MAX_UNUSED.0)));
+        let unused_since = context.now.0.saturating_sub(context.limits.segment_idle.0);
+        self.segments.evict_unused(Instant(unused_since));
     }
 
     pub(super) fn first_gap(&mut self, keys: &KeyRange, feeds: &Feeds) -> Option<Range> {

@@ -68,6 +68,8 @@ pub(super) struct Cluster {
     pub(super) refused_previous: BTreeSet<(Blob, u64)>,
     /// Whether a lying replica keeps checks from showing the latest compaction.
     pub(super) hides_compactions: bool,
+    /// Whether all changes so far fit into one reply of a watch.
+    pub(super) has_small_changes: bool,
 }
 
 /// What the models ask.
@@ -135,6 +137,7 @@ impl Cluster {
             past: vec![start],
             refused_previous: BTreeSet::new(),
             hides_compactions: false,
+            has_small_changes: false,
         }
     }
 
@@ -243,7 +246,9 @@ impl Cluster {
         if topic.after + 1 < self.now().first {
             return Err(Error::Refused(KvRefusal::Compacted));
         }
-        let through = random.between(topic.after + 1, self.now().latest);
+        let latest = self.now().latest;
+        let through =
+            if self.has_small_changes { latest } else { random.between(topic.after + 1, latest) };
         let mut events = self.events(&topic.keys, topic.after, through);
         for Event { key, previous, .. } in &mut events {
             previous.take_if(|_| !topic.previous.iter().any(|keys| keys.contains(key)));

@@ -36,6 +36,7 @@ impl World {
             World::feed_is_overtaken_before_an_outage,
             World::previous_values_follow_the_watches,
             World::only_used_keys_are_followed,
+            World::widenings_cancel_no_running_watch,
             World::requests_do_not_starve_changes,
             World::slow_applications_hold_up_nothing,
             World::frozen_feed_is_a_stall,
@@ -110,7 +111,7 @@ impl World {
         }
 
         // Each read keeps the mirror alive, and waits for the write before it.
-        let pause = random.one_of(&[SECOND, SECOND, Span::seconds(12)]);
+        let pause = random.one_of(&[SECOND, SECOND, Span(self.limits.mirror_idle.0 / 5)]);
         for _ in 0..6 {
             self.put();
             self.begin(Call::Read(range.clone(), ReadKind::Linearizable));
@@ -262,7 +263,8 @@ impl World {
         }
         self.rest_with_all_rights(random);
         self.open_watch(|_| {});
-        self.run(Span::seconds(80), Frozen::Nobody, random);
+        let delay = self.limits.narrowing_delay.max(self.limits.mirror_idle);
+        self.run(delay.plus(Span::seconds(20)), Frozen::Nobody, random);
         // A feed that has restarted its watch is not narrowed before its next reply.
         self.apply(vec![Action::put("c", "causes a reply")]);
         self.rest(random);
@@ -284,6 +286,48 @@ impl World {
             self.rest(random);
             follows(self, &KeyRange::prefix(prefix));
         }
+    }
+
+    /// Each message takes one tick, and compactions stay three round trips behind the writes.
+    fn widenings_cancel_no_running_watch(&mut self, random: &mut Random) {
+        const KEY: &str = "w/0123456789";
+        self.idle_gateway_holds_nothing(random);
+        let watch = |world: &mut World, key: &str| {
+            world.open_watch(|request| *request = watch_of(&KeyRange::single(key)))
+        };
+        let running = watch(self, KEY);
+        self.rest(random);
+
+        self.cluster.has_small_changes = true;
+        let uses_reads = random.one_in(3);
+        for tick in 0..2 * KEY.len() {
+            self.apply(vec![Action::put(random.one_of(&[KEY, "unwatched"]), "new")]);
+            self.compact_to(self.cluster.now().latest.saturating_sub(6));
+            if let Some(length) = KEY.len().checked_sub(tick + 1) {
+                let key = format!("{}~", &KEY[..length]);
+                if uses_reads {
+                    self.begin(Call::Read(
+                        Range::of(KeyRange::single(key)),
+                        ReadKind::Linearizable,
+                    ));
+                } else {
+                    watch(self, &key);
+                }
+            }
+            for ticket in self.movable(|_| true) {
+                if self.movable(|_| true).contains(&ticket) {
+                    self.move_exchange(ticket, random);
+                }
+            }
+            self.run(Span::milliseconds(50), Frozen::Cluster, random);
+            while let Some(call) = self.calls_with_answers().pop() {
+                self.take_answer(call);
+            }
+        }
+        self.rest(random);
+        self.cluster.has_small_changes = false;
+        require!(!self.stream(running).watches.is_empty(), "widenings have cancelled a watch");
+        self.streams().into_iter().for_each(|call| self.hang_up(call));
     }
 
     fn requests_do_not_starve_changes(&mut self, random: &mut Random) {

@@ -82,6 +82,9 @@ impl Model for World {
             history_readers: random.one_of(&[1, 2, 8]),
             silent_watches: random.one_of(&[3, 16]),
             history_readers_of_stream: random.one_of(&[1, 2]),
+            narrowing_delay: Span::milliseconds(random.one_of(&[0, 500, 3_000, 60_000])),
+            mirror_idle: Span::seconds(random.one_of(&[4, 4, 60])),
+            segment_idle: Span::seconds(random.one_of(&[1, 600])),
         };
         let theme = random.one_of(&[Theme::Reads, Theme::Watches, Theme::Locks, Theme::All]);
         narrate!("{theme:?}, {limits:?}");
@@ -307,7 +310,8 @@ impl World {
         require!(!self.machine.is_stalled(), "a stall is reported at rest");
 
         // The mirror looks at its last read every five seconds.
-        let is_unread = self.now().since(self.last_read) > Span::seconds(66).plus(TIMEOUT);
+        let patience = self.limits.mirror_idle.plus(Span::seconds(6)).plus(TIMEOUT);
+        let is_unread = self.now().since(self.last_read) > patience;
         require!(!is_unread || self.machine.mirror_bytes() == 0, "an unread mirror does not stop");
     }
 }
