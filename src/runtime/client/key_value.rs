@@ -1,7 +1,7 @@
 //! The client of the key-value store: reads and writes of single keys.
 
 use crate::raw::{RangePage, RawReceipted, ReadMode};
-use crate::{Action, Client, Compare, Error, Found, Receipted, Written};
+use crate::{Action, Client, Compare, Error, Found, Item, Receipted, Written};
 use quorate_kv::{self as raw, KvOperation, KvRefusal, Range};
 use quorate_session::ReplicaResponses;
 use quorate_state::KeyRange;
@@ -14,7 +14,7 @@ const PAUSE_BEFORE_COMPACTION: Duration = Duration::from_millis(200);
 
 /// A client of a cluster that replicates the key-value store.
 ///
-/// Every read returns the latest data together with the store's revision, and every write returns a
+/// Every read returns the latest data unless you name a revision, and every write returns a
 /// [`Written`]. A write that fails with [`Error::Unknown`] may have been executed, or may still be.
 ///
 /// ```no_run
@@ -48,20 +48,29 @@ impl KeyValueClient {
         self.client.wrong_answers().await
     }
 
-    /// Reads the latest value of a key.
+    /// Reads the latest value of a key, in one round trip to the replicas. Returns `None` if the key
+    /// does not exist.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Item>, Error> {
+        self.name_item(self.raw_get(key.as_ref(), None).await?).await
+    }
+
+    /// Like [`KeyValueClient::get`], together with the revision of the store, which takes a second
+    /// round trip.
     ///
-    /// This takes two round trips to the replicas: one to learn the latest revision, and one to
-    /// read the key at that revision. To read several keys, call [`KeyValueClient::get_at`] with
-    /// the revision of the first, which also gives you values that belong together.
-    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Found, Error> {
+    /// You need that revision to [watch](KeyValueClient::watch_after) exactly the later changes, or
+    /// to read further keys [as they were at the same moment](KeyValueClient::get_at).
+    pub async fn get_with_revision(&self, key: impl AsRef<[u8]>) -> Result<Found, Error> {
         self.find(Range::of(KeyRange::single(key))).await
     }
 
     /// Reads a key as it was at a revision. An empty store has revision 1.
-    pub async fn get_at(&self, key: impl AsRef<[u8]>, revision: u64) -> Result<Found, Error> {
+    pub async fn get_at(
+        &self,
+        key: impl AsRef<[u8]>,
+        revision: u64,
+    ) -> Result<Option<Item>, Error> {
         // To the replicas, revision 0 would mean the latest one.
-        let revision = revision.max(1);
-        self.find(Range { revision, ..Range::of(KeyRange::single(key)) }).await
+        self.name_item(self.raw_get(key.as_ref(), Some(revision.max(1))).await?).await
     }
 
     /// Reads a key by sending the read through consensus like a write. That is slower, but it
@@ -156,7 +165,11 @@ impl KeyValueClient {
     }
 
     async fn found_in(&self, page: RangePage, revision: u64) -> Result<Found, Error> {
-        Ok(Found { item: self.name_items(page.items).await?.pop(), revision })
+        Ok(Found { item: self.name_item(page.items.into_iter().next()).await?, revision })
+    }
+
+    async fn name_item(&self, item: Option<raw::Item>) -> Result<Option<Item>, Error> {
+        Ok(self.name_items(Vec::from_iter(item)).await?.pop())
     }
 
     pub(crate) async fn write(&self, operation: KvOperation) -> Result<Written, Error> {

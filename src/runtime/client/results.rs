@@ -57,7 +57,7 @@ impl Item {
     }
 }
 
-/// The result of reading one key.
+/// The result of reading one key, with the revision of the store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Found {

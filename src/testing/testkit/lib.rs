@@ -10,7 +10,7 @@
 //! let cluster = Cluster::builder().byzantine(2, "client-liar").start().await?;
 //! let client = cluster.key_value().await?;
 //! client.put("price", "42").await?;
-//! assert!(client.get("price").await?.item.is_some_and(|item| item.value == "42"));
+//! assert!(client.get("price").await?.is_some_and(|item| item.value == "42"));
 //! cluster.shutdown().await?;
 //! # Ok(())
 //! # }

@@ -52,7 +52,7 @@ async fn write_and_read(client: &KeyValueClient, phase: &str) {
         let key = format!("{phase} {number}");
         tasks.spawn(async move {
             client.put(key.as_bytes(), key.as_bytes()).await.expect("written");
-            let found = client.get(key.as_bytes()).await.expect("read").item;
+            let found = client.get(key.as_bytes()).await.expect("read");
             assert_eq!(found.map(|found| found.value), Some(key.clone().into()));
             // The command line and the Python client read without a revision, which needs a quorum.
             let found = client.raw_get(key.as_bytes(), None).await.expect("read");

@@ -198,7 +198,7 @@ async fn time_abandoned_lease(client: KeyValueClient, lease: LeaseId) -> Duratio
     let key = format!("acme/{lease}");
     client.execute(leased(key.as_bytes(), b"", lease)).await.expect("attached");
     within("the lease ends", async {
-        while client.get(&key).await.expect("read").item.is_some() {
+        while client.get(&key).await.expect("read").is_some() {
             sleep(2 * STEP).await;
         }
     })

@@ -319,7 +319,7 @@ async fn client_with_an_old_cluster_file_blames_nobody_for_a_value_above_its_lim
     .await;
 
     let reader = connect(outdated).await;
-    let item = reader.get(b"large").await.expect("read").item.expect("it was written");
+    let item = reader.get(b"large").await.expect("read").expect("it was written");
     assert!(*item.value == *value);
     assert_eq!(*offences(reader.client()).borrow(), Offences::new());
 }

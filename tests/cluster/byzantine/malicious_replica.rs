@@ -10,7 +10,7 @@ async fn write_survives_a_malicious_primary() -> Result<(), Box<dyn std::error::
 
     client.put("price", "42").await?;
 
-    let item = client.get("price").await?.item.expect("it was written");
+    let item = client.get("price").await?.expect("it was written");
     assert_eq!(item.value, "42");
     // This fails if the write never met the attack, or if the correct replicas have diverged.
     Ok(cluster.shutdown().await?)

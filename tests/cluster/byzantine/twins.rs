@@ -156,7 +156,7 @@ async fn write_and_read(client: &KeyValueClient, phase: &str) -> u64 {
     }
     for number in 0..20u8 {
         let key = format!("{phase} {number}");
-        let found = client.get(key.as_bytes()).await.expect("read").item;
+        let found = client.get(key.as_bytes()).await.expect("read");
         assert_eq!(found.map(|found| found.value), Some(vec![number].into()));
     }
     last

@@ -100,7 +100,7 @@ async fn keys_of_lease_live_as_long_as_their_client() {
         let lease = owner.grant(ttl).await.expect("granted");
         let written = lease.put(b"hosts/7", b"up").await;
         let is_renewed = tokio::time::timeout(2 * ttl, lease.lost()).await.is_err();
-        let found = other.get(b"hosts/7").await.expect("read").item;
+        let found = other.get(b"hosts/7").await.expect("read");
         if is_renewed && lease.is_held() {
             assert!(found.is_some(), "a held lease has lost its key: {written:?}");
             break lease;
@@ -109,7 +109,7 @@ async fn keys_of_lease_live_as_long_as_their_client() {
         assert!(ttl < TEST_TIMEOUT / 2, "no lease is renewed");
     };
     drop(lease);
-    until("the key is deleted", async || other.get(b"hosts/7").await.expect("read").item.is_none())
+    until("the key is deleted", async || other.get(b"hosts/7").await.expect("read").is_none())
         .await;
 }
 
@@ -395,7 +395,10 @@ async fn watch_continues_exactly_where_a_read_has_ended() {
         for round in 0..12 {
             let keys = KeyRange::single("count");
             let (item, revision) = match round % 3 {
-                0 => reader.get("count").await.map(|found| (found.item, found.revision)),
+                0 => reader
+                    .get_with_revision("count")
+                    .await
+                    .map(|found| (found.item, found.revision)),
                 1 => reader.get_ordered("count").await.map(|found| (found.item, found.revision)),
                 _ => {
                     let mut items = reader.items(keys.clone()).await.expect("listed");

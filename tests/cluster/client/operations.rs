@@ -41,7 +41,7 @@ async fn client_writes_compares_lists_and_deletes() {
 
     assert_eq!(client.delete(b"b").await.expect("deleted").deleted, 1);
     assert_eq!(client.delete(b"b").await.expect("deleted").deleted, 0, "it did not exist any more");
-    assert_eq!(value(client.get(b"b").await.expect("read").item), None);
+    assert_eq!(value(client.get(b"b").await.expect("read")), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,7 +54,7 @@ async fn strings_and_bytes_name_the_same_keys() {
         let unchanged = Compare::value(b"a/price", "42");
         client.txn().when(unchanged).then(Action::put("a/price", vec![43])).commit().await?;
         let first = client.items(KeyRange::prefix("a/")).await?.next().await?;
-        assert_eq!(client.get("a/price").await?.item, first);
+        assert_eq!(client.get("a/price").await?, first);
         Ok::<_, Error>(value(first))
     });
     assert_eq!(task.await.expect("no panic"), Ok(Some(vec![43])));
@@ -114,7 +114,7 @@ async fn dropped_writes_disturb_no_other_caller() {
         }
     }
     client.put(b"key", b"after").await.expect("written");
-    assert_eq!(value(client.get(b"key").await.expect("read").item), Some(b"after".to_vec()));
+    assert_eq!(value(client.get(b"key").await.expect("read")), Some(b"after".to_vec()));
     let mut listed = client.items(KeyRange::all()).await.expect("listed");
     while let Some(item) = listed.next().await.expect("listed") {
         assert!(item.key == "key" || item.value == "abandoned", "{item:?}");

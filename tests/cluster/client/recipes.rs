@@ -69,7 +69,7 @@ async fn former_leader_is_fenced(host: &KeyValueClient, other: &KeyValueClient) 
     assert!(second.token() > first.token());
     assert!(election::publish(other, &second, b"2").await.expect("executed"));
     assert!(!election::publish(host, &first, b"stale").await.expect("executed"));
-    assert_eq!(host.get(b"plan").await.expect("read").item.expect("a plan").value, "2");
+    assert_eq!(host.get(b"plan").await.expect("read").expect("a plan").value, "2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

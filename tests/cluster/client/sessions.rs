@@ -129,7 +129,7 @@ async fn commands_that_exit_or_are_killed_do_not_disturb_a_busy_client() {
         }
         assert!(command.await.expect("no panic"), "command {turn} failed");
     }
-    let found = busy.get(b"busy").await.expect("read").item.expect("written");
+    let found = busy.get(b"busy").await.expect("read").expect("written");
     assert_eq!(found.version, writes);
 }
 

@@ -641,8 +641,7 @@ fn clients_and_receipts_of_first_day_remain_valid_for_twelve_epochs() {
     put("a", "first");
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     let idle = runtime.block_on(cluster.client(1));
-    let value =
-        |key| runtime.block_on(idle.get(key)).expect("an answer").item.expect("a value").value;
+    let value = |key| runtime.block_on(idle.get(key)).expect("an answer").expect("a value").value;
     assert_eq!(value(b"a"), "1");
 
     let admin_key = path(&cluster.layout.admins[0]);

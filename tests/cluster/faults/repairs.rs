@@ -165,7 +165,7 @@ impl Scenario {
 
     async fn assert_intact(&self) {
         for number in 0..VALUES {
-            let item = self.client.get(&number.to_be_bytes()).await.expect("a quorum runs").item;
+            let item = self.client.get(&number.to_be_bytes()).await.expect("a quorum runs");
             assert_eq!(*item.expect("the key exists").value, *value(number));
         }
         self.client.put(b"after", b"the repair").await.expect("written");

@@ -33,7 +33,7 @@ async fn write(client: &KeyValueClient, keys: std::ops::Range<u8>) -> u64 {
 
 async fn require_keys(client: &KeyValueClient, keys: std::ops::Range<u8>) {
     for key in keys {
-        let item = client.get(&[b'k', key]).await.expect("a quorum").item;
+        let item = client.get(&[b'k', key]).await.expect("a quorum");
         assert_eq!(item.map(|item| item.value.to_vec()), Some(vec![key]), "key {key}");
     }
 }
@@ -195,7 +195,7 @@ async fn two_disks_restore_keys_clients_and_leases_after_an_epoch_change() {
     let (_, _, keys) = reader.lease(LeaseOperation::Info(LONG_LEASE)).await.expect("a lease");
     assert_eq!(keys, ["long".into()]);
     until("the short lease expires", async || {
-        reader.get(b"short").await.expect("a quorum").item.is_none()
+        reader.get(b"short").await.expect("a quorum").is_none()
     })
     .await;
 
@@ -368,7 +368,7 @@ async fn ledger_undoes_a_mistake_but_not_a_later_revocation() {
     expect_exit(&layout, 4, "ledger verify late --require-from 1 --config config/client-0.toml");
     let reader = client(&layout.clients[0]).await;
     require_keys(&reader, 0..12).await;
-    assert!(reader.get(&[b'k', 12]).await.expect("a quorum").item.is_none());
+    assert!(reader.get(&[b'k', 12]).await.expect("a quorum").is_none());
     assert_eq!(reader.revision().await.expect("a quorum"), revision + 1_000_000_000);
 }
 

@@ -131,7 +131,7 @@ impl Load {
         let keys: Vec<String> = self.histories.lock().expect("no panic").keys().cloned().collect();
         for key in &keys {
             let asked = self.now();
-            let found = value(reader.get(key.as_bytes()).await.expect("read").item);
+            let found = value(reader.get(key.as_bytes()).await.expect("read"));
             let answered = Some(self.now());
             self.record(key.clone(), Event { action: Action::Get(Some(found)), asked, answered });
         }
@@ -201,7 +201,7 @@ async fn submit_operation(
         _ => {
             // Rust's `get` reads at a revision, and the other clients read without one.
             let got = if random.below(2) == 0 {
-                client.get(key).await.map(|got| value(got.item))
+                client.get(key).await.map(|got| value(got))
             } else {
                 client.raw_get(key, None).await.map(|item| item.map(|item| item.value))
             };

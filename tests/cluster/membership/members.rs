@@ -206,7 +206,7 @@ async fn all_replicas_are_replaced_while_clients_write() {
     assert!(count > 0);
     for number in 0..count {
         let found = late.get(format!("k{number}").as_bytes()).await.expect("an answer");
-        let value = found.item.map(|found| found.value);
+        let value = found.map(|found| found.value);
         assert_eq!(value, Some("v".into()), "write {number} is lost");
     }
     let late_receipt = put_with_receipt(&late, b"last").await;
@@ -251,7 +251,7 @@ async fn cluster_grows_to_seven_and_shrinks_with_other_parameters() {
         client.put(format!("k{number}").as_bytes(), b"v").await.expect("written");
     }
     let found = client.get(b"b").await.expect("an answer");
-    assert_eq!(found.item.map(|found| found.value), Some("2".into()));
+    assert_eq!(found.map(|found| found.value), Some("2".into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

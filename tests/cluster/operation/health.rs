@@ -254,7 +254,7 @@ async fn too_many_lost_keys_are_no_reason_to_wait_and_the_old_disks_still_work()
         cluster.start_node(id, node).await;
     }
     wait_for_status(&cluster.layout, |status| status["available"] == true).await;
-    assert!(client.get(b"key").await.expect("an answer").item.is_some());
+    assert!(client.get(b"key").await.expect("an answer").is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,7 +17,7 @@ async fn caller_runtime_serves_many_requests_at_once() {
             tokio::spawn(async move {
                 let key = format!("{round} {caller}");
                 client.put(key.as_bytes(), b"value").await.expect("written");
-                client.get(key.as_bytes()).await.expect("read").item.is_some()
+                client.get(key.as_bytes()).await.expect("read").is_some()
             })
         });
         for task in tasks.collect::<Vec<_>>() {
@@ -53,7 +53,7 @@ async fn nodes_on_caller_runtime_restart_during_writes() {
     for id in 0..4 {
         cluster.start_replica(id).await;
     }
-    let got = client.get(b"1 3 9").await.expect("read").item;
+    let got = client.get(b"1 3 9").await.expect("read");
     assert_eq!(got.map(|found| found.value), Some("1 3 9".into()));
     cluster.wait_until_executed(last).await;
     assert!((0..4).all(|id| cluster.node(id).status().evidence.is_empty()));

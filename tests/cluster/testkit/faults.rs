@@ -114,7 +114,7 @@ async fn replica_lies_only_while_it_is_corrupt() -> TestResult {
     cluster.kill(3).await?;
     let client = cluster.key_value().await?;
     client.put("price", "43").await?;
-    assert!(client.get("price").await?.item.is_some_and(|item| item.value == "43"));
+    assert!(client.get("price").await?.is_some_and(|item| item.value == "43"));
     assert!(client.wrong_answers().await.is_empty());
     Ok(cluster.shutdown().await?)
 }
@@ -160,7 +160,7 @@ async fn writes_survive_killing_all_replicas_and_wiping_one() -> TestResult {
         cluster.start(id).await?;
     }
     let client = cluster.key_value().await?;
-    assert!(client.get("price").await?.item.is_some());
+    assert!(client.get("price").await?.is_some());
 
     cluster.wipe(3).await?;
     cluster.wait_ready(3).await?;

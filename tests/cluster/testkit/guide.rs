@@ -15,7 +15,7 @@ async fn liar_is_outvoted_and_named() -> TestResult {
         client.put("acme/price", "42").await?;
     }
     assert_eq!(Vec::from_iter(client.wrong_answers().await.into_keys()), ["cora"]);
-    assert!(client.get("acme/price").await?.item.is_some_and(|item| item.value == "42"));
+    assert!(client.get("acme/price").await?.is_some_and(|item| item.value == "42"));
     Ok(cluster.shutdown().await?)
 }
 
@@ -29,7 +29,7 @@ async fn shop_survives_every_behaviour() -> TestResult {
         cluster.corrupt(1, behaviour).await?;
 
         client.put("price", "42").await?;
-        assert!(client.get("price").await?.item.is_some_and(|item| item.value == "42"));
+        assert!(client.get("price").await?.is_some_and(|item| item.value == "42"));
         cluster.shutdown().await?;
     }
     Ok(())
@@ -52,14 +52,14 @@ async fn price_paid(
     // `deviations` counts the attacks that have worked. We repeat until dune has overtaken acme.
     loop {
         dune.put("dune/price", "10").await?;
-        let seen = acme.get("dune/price").await?.item.expect("a price");
+        let seen = acme.get("dune/price").await?.expect("a price");
         let raise = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
             dune.put("dune/price", "99").await
         };
         let (ordered, raised) = tokio::try_join!(order(&acme, &seen), raise)?;
         if cluster.deviations(hostile) > 0 && raised.seq < ordered.seq {
-            let price = acme.get_at("dune/price", ordered.revision).await?.item.expect("a price");
+            let price = acme.get_at("dune/price", ordered.revision).await?.expect("a price");
             cluster.shutdown().await?;
             return Ok(ordered.has_matched.then_some(price.text()?.to_owned()));
         }
@@ -100,7 +100,7 @@ async fn price_survives_one_fault_after_another() -> TestResult {
     cluster.resume(1)?;
 
     cluster.kill(3).await?;
-    assert!(client.get("price").await?.item.is_some_and(|item| item.value == "42"));
+    assert!(client.get("price").await?.is_some_and(|item| item.value == "42"));
     cluster.start(3).await?;
     Ok(cluster.shutdown().await?)
 }

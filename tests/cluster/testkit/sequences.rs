@@ -226,7 +226,7 @@ async fn work(client: KeyValueClient, rounds: &AtomicU64) {
         let value = rounds.load(Relaxed).to_string();
         client.put("price", value.clone()).await.expect("a write succeeds");
         let read = client.get("price").await.expect("a read succeeds");
-        assert!(read.item.is_some_and(|item| item.value == value.as_str()));
+        assert!(read.is_some_and(|item| item.value == value.as_str()));
         rounds.fetch_add(1, Relaxed);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -7,7 +7,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = KeyValueClient::new(builder.connect().await?);
 
     client.put("acme/greeting", "hello").await?;
-    let item = client.get("acme/greeting").await?.item;
+    let item = client.get("acme/greeting").await?;
     assert!(item.is_some_and(|item| item.value == "hello"));
 
     let unchanged = Compare::value("acme/greeting", "hello");

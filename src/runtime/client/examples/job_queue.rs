@@ -75,7 +75,7 @@ pub async fn run_job(client: &KeyValueClient, id: &[u8], input: &[u8]) -> Result
             submitted => break submitted.map(drop)?,
         }
     }
-    let found = client.get(&result).await?;
+    let found = client.get_with_revision(&result).await?;
     let mut changes = client.watch_after(KeyRange::single(&result), found.revision);
     let mut output = found.item;
     loop {

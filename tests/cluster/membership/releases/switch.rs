@@ -61,7 +61,7 @@ impl OldData {
         directory.run(Previous, "get leased").await;
         directory.run(Previous, &format!("lease revoke {}", self.lease)).await;
         let leased = directory.client("0").await.get("leased").await.expect("an answer");
-        assert_eq!(leased.item, None);
+        assert_eq!(leased, None);
     }
 }
 

@@ -150,7 +150,7 @@ impl Load {
                 .client
                 .get_at(&key(write.number), write.revision)
                 .await
-                .map(|found| found.item.map(|item| item.value.to_vec()));
+                .map(|found| found.map(|item| item.value.to_vec()));
             self.checker.lock().judge(write, read);
         }
     }
