@@ -164,6 +164,7 @@ impl ClientBuilder {
             commands,
             data,
             began,
+            uptime: crate::lease::uptime,
             timeout,
             service: self.service,
             epoch,

@@ -37,6 +37,8 @@ pub struct Client {
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) data: mpsc::Sender<Waiting>,
     pub(super) began: tokio::time::Instant,
+    /// The clock of the leases. Tests replace it.
+    pub(super) uptime: fn() -> Instant,
     pub(super) timeout: Duration,
     /// The service with which a `Ledger` re-executes the cluster's batches in order to verify them.
     /// `None` stands for the key-value store.

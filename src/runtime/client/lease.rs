@@ -34,7 +34,7 @@ impl KeyValueClient {
     /// replica.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
         let id = LeaseId(getrandom::u64().map_err(|_| Error::Closed)?.max(1));
-        let sent = uptime();
+        let sent = self.now();
         let (published, time) = watch::channel(LeaseTime::new(sent));
         self.client.leases.lock().add(id, published.clone())?;
 
@@ -43,7 +43,7 @@ impl KeyValueClient {
         let renewals = JoinSet::new();
         let mut lease = Lease { client: self.clone(), id, time, renewals, is_revoked: false };
         let (ttl, ..) = self.lease(LeaseOperation::Grant(id, Span::from(ttl))).await?;
-        published.send_modify(|time| time.on_answer(uptime(), sent, Renewal::Confirmed(ttl)));
+        published.send_modify(|time| time.on_answer(self.now(), sent, Renewal::Confirmed(ttl)));
         lease.renewals.spawn(renew(self.clone(), id, published));
         Ok(lease)
     }
@@ -112,7 +112,7 @@ async fn revoke(client: KeyValueClient, id: LeaseId) -> Result<(), Error> {
     // its lock.
     let leases = &client.client.leases;
     if let Some(time) = leases.lock().times.get(&id) {
-        time.send_modify(|time| time.on_answer(uptime(), uptime(), Renewal::Ended));
+        time.send_modify(|time| time.on_answer(client.now(), client.now(), Renewal::Ended));
     }
     let revoked = client.lease(LeaseOperation::Revoke(id)).await;
     leases.lock().times.remove(&id);
@@ -148,15 +148,21 @@ quorate_core::debug_as_name!(Lease);
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 /// The time since the machine was started. It also runs while the machine sleeps.
-fn uptime() -> Instant {
+pub(crate) fn uptime() -> Instant {
     let now = clock_gettime(quorate_os::UPTIME_CLOCK);
     let seconds = Span::seconds(u64::try_from(now.tv_sec).unwrap_or_default());
     Instant(seconds.0).plus(Span(u64::try_from(now.tv_nsec / 1_000).unwrap_or_default()))
 }
 
-/// How long to sleep before checking again whether `time` has been reached.
-fn pause_before(time: Instant) -> Duration {
-    Duration::from(time.since(uptime())).min(MAX_SLEEP)
+impl KeyValueClient {
+    fn now(&self) -> Instant {
+        (self.client.uptime)()
+    }
+
+    /// How long to sleep before checking again whether `time` has been reached.
+    fn pause_before(&self, time: Instant) -> Duration {
+        Duration::from(time.since(self.now())).min(MAX_SLEEP)
+    }
 }
 
 impl Lease {
@@ -172,14 +178,14 @@ impl Lease {
     /// process is paused right after the check. Only a [fencing token](Lock::token) protects
     /// against that.
     pub fn is_held(&self) -> bool {
-        self.time.borrow().is_held(uptime())
+        self.time.borrow().is_held(self.client.now())
     }
 
     /// Waits until the lease may have ended.
     pub async fn lost(&self) {
         let mut time = self.time.clone();
         while self.is_held() {
-            let pause = pause_before(time.borrow().held_until());
+            let pause = self.client.pause_before(time.borrow().held_until());
             if let Ok(Err(_)) = tokio::time::timeout(pause, time.changed()).await {
                 // The renewal task has ended, for example because the client's runtime was shut
                 // down. `changed` now returns at once, so we sleep to avoid a busy loop.
@@ -229,20 +235,21 @@ impl Drop for Lease {
 /// Keeps renewing a lease until the lease might have ended. After each answer, it publishes how
 /// long the lease is certain to last.
 async fn renew(client: KeyValueClient, id: LeaseId, published: watch::Sender<LeaseTime>) {
-    let mut time = *published.borrow();
     let mut unanswered = JoinSet::new();
     loop {
-        let now = uptime();
-        if now >= time.next_renewal() && time.begin_renewal(now) {
+        let now = client.now();
+        // We keep no copy of the time, because closing the client ends the lease from outside.
+        if published.send_if_modified(|time| now >= time.next_renewal() && time.begin_renewal(now))
+        {
             let client = client.clone();
             unanswered.spawn(async move { (now, renew_once(&client, id).await) });
         }
+        let time = *published.borrow();
         tokio::select! {
             Some(Ok((sent, renewal))) = unanswered.join_next() => {
-                time.on_answer(uptime(), sent, renewal);
-                published.send_modify(|time| time.on_answer(uptime(), sent, renewal));
+                published.send_modify(|time| time.on_answer(client.now(), sent, renewal));
             }
-            () = tokio::time::sleep(pause_before(time.next_renewal())), if time.is_held(now) => {}
+            () = tokio::time::sleep(client.pause_before(time.next_renewal())), if time.is_held(now) => {}
             else => return,
         }
     }

@@ -59,13 +59,17 @@
 //! is [`Error::Unknown`], which means that the operation may have been executed, or may still be.
 //! The client will not report the outcome later.
 //!
-//! To find out what happened, wait for all earlier requests on the same client to return, and then
-//! send an *ordered* read ([`KeyValueClient::get_ordered`], [`TypedClient::query_ordered`]). If the
-//! operation was not executed before that read, it never will be.
+//! To find out what happened, wait until all calls have returned that are in progress on the same
+//! client or its clones, and then send an *ordered* read ([`KeyValueClient::get_ordered`],
+//! [`TypedClient::query_ordered`]). If the operation was not executed before that read, it never
+//! will be.
 //!
 //! This works because an ordered read tells the cluster that the client has finished with all
-//! requests before the oldest one still in progress. An ordinary quorum read does not settle the
-//! outcome, because the operation might still be executed after the read.
+//! requests before the oldest one still in progress. A call that began after yours counts too,
+//! because the two may share one signed request.
+//!
+//! An ordinary quorum read does not settle the outcome, because the operation might still be
+//! executed after the read.
 //!
 //! A request from another process cannot settle the outcome either. If a process exits with an
 //! operation in progress, a faulty replica can have that operation executed much later. Where that
@@ -96,11 +100,12 @@ mod own_id;
 mod raw;
 mod request_watch;
 mod results;
-#[cfg(feature = "testing")]
-mod scripted;
 mod subscriptions;
 mod survey;
 mod task;
+#[cfg(any(test, feature = "testing"))]
+#[allow(missing_docs, reason = "only our own tests use it")]
+mod tests;
 mod txn;
 mod typed;
 pub mod verify;
@@ -125,6 +130,9 @@ pub use quorate_session::ReceiptFailure;
 pub use quorate_state::KeyRange;
 pub use request_watch::{ChangeRequests, RequestWatch};
 pub use results::{Event, Found, Item, Receipted, Written};
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub use tests::scripted;
 pub use txn::{Action, Compare, Txn};
 pub use typed::{CallError, TypedClient};
 pub use watch::Watch;
@@ -146,8 +154,6 @@ pub mod internal {
     pub use crate::raw::{
         Executed, RangePage, RangeRead, RawReceipted, ReadMode, Replaced, Requested,
     };
-    #[cfg(feature = "testing")]
-    pub use crate::scripted::{Answer, Asked, Script};
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader};
     pub use crate::survey::{is_refused, party_bytes};
     pub use crate::writers::Writers;

@@ -7,11 +7,11 @@
 //! 4. Its error is that of such a call, too, or names something that has really gone wrong.
 //! 5. It ends in time.
 
-use super::faults::{NO_LEADER, Plan, TIMED_OUT, TIMEOUT, TOO_LARGE, Told};
+use super::faults::{NO_LEADER, TIMED_OUT, TOO_LARGE, Told};
 use super::requests::Call;
 use super::run::{End, Run, content_after, run};
-use super::store::Content;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_client::scripted::{Content, HELD_SINCE, Plan, TIMEOUT};
 use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
 use serde_json::{Value, json};
 use std::rc::Rc;
@@ -117,7 +117,7 @@ impl Judge<'_> {
     }
 
     fn is_justified(&mut self, error: &Status, run: &Run) -> bool {
-        let mut justified = run.record.justified.clone();
+        let mut justified = run.justified();
         if !run.record.outages.is_empty() {
             justified.push(TIMED_OUT);
             justified.extend(self.call.requires_leader.then_some(NO_LEADER));
@@ -207,7 +207,7 @@ impl Judge<'_> {
         };
         require(self.has_control(run, run.writes_before_end, is_same), "the answer is not true")?;
 
-        let is_explained = !run.record.justified.is_empty();
+        let is_explained = !run.justified().is_empty();
         let is_right = !is_cancelled(run)
             || is_explained
             || self.has_control(run, run.writes_before_end, is_cancelled);
@@ -245,8 +245,7 @@ impl Judge<'_> {
         let is_foreign = |key| without_call.items.iter().any(|item| item.key == key);
         let queue = run.store.queue_at(&name, run.content.revision);
         let is_queued = queue.iter().any(|item| !is_foreign(item.key.clone()));
-        let held_before =
-            without_call.items.iter().find(|item| item.created == super::store::HELD_SINCE);
+        let held_before = without_call.items.iter().find(|item| item.created == HELD_SINCE);
         let is_kept = held_before
             .is_none_or(|held| run.content.items.iter().any(|item| item.key == held.key));
         require(is_kept, "the call has released a lock that was taken before")?;
@@ -281,7 +280,7 @@ impl Judge<'_> {
 
 /// A health check reports a failure as its answer.
 fn check_health(run: &Run) -> Verdict {
-    let has_failed = !run.record.justified.is_empty() || !run.record.outages.is_empty();
+    let has_failed = !run.justified().is_empty() || !run.record.outages.is_empty();
     for answer in &run.answers {
         let is_true =
             if answer["status"] == "SERVING" { run.record.has_ordered } else { has_failed };

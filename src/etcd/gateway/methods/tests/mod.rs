@@ -1,6 +1,6 @@
 //! Tests what callers are told when the cluster refuses a request, or fails to answer it.
 //!
-//! A real gateway runs on a scripted client, below which is the model of the store. Each method
+//! A real gateway runs on [`quorate_client::scripted`], which has the faults and the data. Each method
 //! gets generated requests, and each request that the gateway then sends to the cluster meets each
 //! fault in turn. Further runs combine several faults with the writes of another client.
 //!
@@ -10,8 +10,7 @@
 //! | module | contains |
 //! | --- | --- |
 //! | `requests` | the methods, and the requests for each |
-//! | `faults` | all ways to fail, and the error that a caller may get for each |
-//! | `store` | the data, and what other clients do to it |
+//! | `faults` | the error that a caller may get for each way to fail |
 //! | `run` | one call, from a new gateway until all faults have healed |
 //! | `caller` | the call itself, with gRPC or with JSON |
 //! | `judge` | the promises |
@@ -23,12 +22,11 @@ mod faults;
 mod judge;
 mod requests;
 mod run;
-mod store;
 
 use super::receipts::PREFIX;
 use crate::server::json::{all_methods, path_of};
-use faults::{Fault, Plan};
 use judge::Judge;
+use quorate_client::scripted::{Fault, Plan, one_in, one_of};
 use quorate_core::random::Random;
 use requests::{Call, METHODS};
 
@@ -107,12 +105,4 @@ fn no_public_method_is_left_out() {
     for path in all_methods().map(|method| path_of(&method)).chain(own) {
         assert!(METHODS.contains(&path.as_str()), "add {path} to METHODS");
     }
-}
-
-fn one_of<T: Clone>(random: &mut Random, choices: &[T]) -> T {
-    random.pick(choices).expect("there is a choice").clone()
-}
-
-fn one_in(random: &mut Random, count: u64) -> bool {
-    random.below(count) == 0
 }

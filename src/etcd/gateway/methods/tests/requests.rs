@@ -1,9 +1,9 @@
 //! The methods, and generated requests for each. Most requests fit the [store](super::store), and
 //! the others meet the refusals that depend on its content.
 
-use super::store::{COMPACTED, HELD_SINCE, KEYS, LATEST};
 use super::{one_in, one_of};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_client::scripted::{COMPACTED, HELD_SINCE, KEYS, LATEST};
 use quorate_core::random::Random;
 use serde_json::{Value, json};
 

@@ -1,52 +1,73 @@
 //! The data that each call finds, and what another client may do to it.
 
+use super::script;
 use quorate_core::name::Name;
-use quorate_core::types::{ClientId, Span};
+use quorate_core::types::{ClientId, Epoch, ReplicaId, Seq, Span};
 use quorate_core::wire::{self, Blob, List};
 use quorate_kv::{
-    Action, ChangeRequest, ConsentOperation, Edit, Item, KvOperation, KvOutcome, KvRefusal,
+    Action, ChangeRequest, ConsentOperation, Edit, Event, Item, KvOperation, KvOutcome, KvRefusal,
     KvResult, LeaseId, LeaseOperation, LimitError, Put, Range, model,
 };
 use quorate_message::{Command, CommandResult, Response};
 use quorate_session::lease::enter_queue;
 use quorate_state::{ClientRecord, KeyRange, Owner, Policy, Protection, clients};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The keys that calls write. The last one needs consent.
-pub(super) const KEYS: [&str; 5] = ["a/1", "a/3", "b/1", "c", "joint/a"];
+pub const KEYS: [&str; 5] = ["a/1", "a/3", "b/1", "c", "joint/a"];
 
 /// The revisions of the store before a call.
-pub(super) const COMPACTED: u64 = 4;
-pub(super) const HELD_SINCE: u64 = 7;
-pub(super) const LATEST: u64 = 8;
+pub const COMPACTED: u64 = 4;
+pub const HELD_SINCE: u64 = 7;
+pub const LATEST: u64 = 8;
 
 /// A page of a list ends before this key.
 const END_OF_PAGE: &[u8] = b"b";
 
-const GATEWAY: ClientId = ClientId(0);
+const CLIENT: ClientId = ClientId(0);
 const OTHER: ClientId = ClientId(1);
 
 /// All operations are in one batch, so that their results don't depend on how many went before.
 const SEQ: u64 = 1;
 
+/// The store's time when a test begins.
+const BEGINNING: Span = Span::seconds(5);
+
 #[derive(Clone)]
-pub(super) struct Store {
+pub struct Store {
     model: model::Store,
     time: Span,
+    /// Whether the store refuses results with several items.
+    pub has_large_results: bool,
+    /// Whether a page has only one item or event.
+    pub has_small_pages: bool,
+    /// When each lease ends that was granted while the clock was running. `None` if it stands still.
+    expiries: Option<BTreeMap<LeaseId, Span>>,
+}
+
+impl Default for Store {
+    fn default() -> Store {
+        thread_local! {
+            static INITIAL: Store = Store::new();
+        }
+        INITIAL.with(Store::clone)
+    }
 }
 
 /// All that a client can find out about a store.
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct Content {
-    pub(super) revision: u64,
-    pub(super) compacted: u64,
-    pub(super) items: Vec<Item>,
+pub struct Content {
+    pub revision: u64,
+    pub compacted: u64,
+    pub items: Vec<Item>,
     /// Each lease with its remaining time.
-    pub(super) leases: Vec<(LeaseId, Span)>,
-    pub(super) requests: Vec<ChangeRequest>,
+    pub leases: Vec<(LeaseId, Span)>,
+    pub requests: Vec<ChangeRequest>,
 }
 
 /// What another client may do during a call.
-pub(super) fn writes_of_others() -> Vec<KvOperation> {
+pub fn writes_of_others() -> Vec<KvOperation> {
     vec![
         KvOperation::Do(Action::put("a/1", "other")),
         KvOperation::Do(Action::put("b/2", "other")),
@@ -78,8 +99,14 @@ fn policies() -> Vec<Protection> {
 }
 
 impl Store {
-    pub(super) fn new() -> Store {
-        let mut store = Store { model: model::Store::new(u64::MAX), time: Span(0) };
+    fn new() -> Store {
+        let mut store = Store {
+            model: model::Store::new(u64::MAX),
+            time: Span(0),
+            has_large_results: false,
+            has_small_pages: false,
+            expiries: None,
+        };
         store.model.parties.extend(["acme".to_owned(), "dune".to_owned()]);
         store.model.follow(&policies(), &client_records(), 0);
 
@@ -94,19 +121,19 @@ impl Store {
             KvOperation::Consent(ConsentOperation::Propose(vec![Edit::put(key, value)].into()))
         };
         let past = [
-            (GATEWAY, grant(1)),
-            (GATEWAY, grant(2)),
+            (CLIENT, grant(1)),
+            (CLIENT, grant(2)),
             (OTHER, put("a/1", 0)),
             (OTHER, put("a/2", 0)),
-            (GATEWAY, put("a/3", 1)),
+            (CLIENT, put("a/3", 1)),
             (OTHER, put("b/1", 0)),
             (OTHER, put("b/2", 1)),
-            (GATEWAY, enter_queue(b"held", LeaseId(2), b"old")),
+            (CLIENT, enter_queue(b"held", LeaseId(2), b"old")),
             (OTHER, propose("joint/a", "old")),
-            (GATEWAY, KvOperation::Consent(ConsentOperation::Approve(1))),
-            // Request 2 waits for the gateway's party, and request 3 waits for the other one.
+            (CLIENT, KvOperation::Consent(ConsentOperation::Approve(1))),
+            // Request 2 waits for the client's party, and request 3 waits for the other one.
             (OTHER, propose("joint/a", "proposed")),
-            (GATEWAY, propose("joint/b", "proposed")),
+            (CLIENT, propose("joint/b", "proposed")),
             (OTHER, KvOperation::Compact(COMPACTED)),
         ];
         for (client, operation) in past {
@@ -116,38 +143,71 @@ impl Store {
         assert_eq!(store.revision(), LATEST);
 
         // Now a renewal changes the remaining time of its lease.
-        store.time = Span::seconds(5);
+        store.time = BEGINNING;
         store
     }
 
-    pub(super) fn revision(&self) -> u64 {
+    pub fn revision(&self) -> u64 {
         self.model.revision_at(SEQ)
     }
 
     fn execute(&mut self, client: ClientId, operation: &KvOperation) -> KvResult {
         self.model.caller.id = client;
-        self.model.execute(&operation.to_bytes(), self.time.0, SEQ)
+        let mut result = self.model.execute(&operation.to_bytes(), self.time.0, SEQ);
+        if self.has_small_pages && client == CLIENT {
+            shorten_page(operation, &mut result);
+        }
+        result
     }
 
-    pub(super) fn execute_for_other(&mut self, operation: &KvOperation) {
+    pub(super) fn follow_clock(&mut self) {
+        self.expiries = Some(BTreeMap::new());
+    }
+
+    pub(super) fn until_next_expiry(&self) -> Option<Duration> {
+        let end = self.expiries.as_ref()?.values().min()?;
+        Some(Span(end.0 - self.time.0).into())
+    }
+
+    pub(super) fn expire_leases(&mut self) {
+        let Some(expiries) = &mut self.expiries else { return };
+        self.time = BEGINNING.plus(script::elapsed());
+        for (LeaseId(id), _) in expiries.extract_if(.., |_, end| *end <= self.time) {
+            self.model.report_timers(ReplicaId(0), &[(id, Seq(SEQ))], Epoch::FIRST, 1, SEQ);
+        }
+    }
+
+    pub fn has_lease(&self, lease: LeaseId) -> bool {
+        self.model.has_lease(lease)
+    }
+
+    pub fn execute_for_other(&mut self, operation: &KvOperation) {
         self.execute(OTHER, operation);
     }
 
-    /// Executes an operation of the gateway.
-    pub(super) fn order(&mut self, operation: &KvOperation, has_large_results: bool) -> KvResult {
+    /// Executes an operation of the scripted client.
+    pub fn order(&mut self, operation: &KvOperation) -> KvResult {
         let may_be_large = matches!(operation, KvOperation::Do(_) | KvOperation::Txn(_));
-        if has_large_results
+        if self.has_large_results
             && may_be_large
-            && let KvResult::Done { outcome, .. } = self.clone().execute(GATEWAY, operation)
+            && let KvResult::Done { outcome, .. } = self.clone().execute(CLIENT, operation)
             && items_in(&outcome) > 1
         {
             return KvResult::Refused(KvRefusal::Limit(LimitError::Result { max: 1 }));
         }
-        self.execute(GATEWAY, operation)
+        let result = self.execute(CLIENT, operation);
+        if let KvOperation::Lease(LeaseOperation::Grant(id, _) | LeaseOperation::KeepAlive(id)) =
+            operation
+            && let KvResult::Done { outcome: KvOutcome::Lease { ttl, .. }, .. } = &result
+            && let Some(expiries) = &mut self.expiries
+        {
+            expiries.insert(*id, self.time.plus(*ttl));
+        }
+        result
     }
 
-    /// Answers a query of the gateway. A long list has several pages.
-    pub(super) fn read(&mut self, query: &KvOperation) -> KvResult {
+    /// Answers a query of the scripted client. A long list has several pages.
+    pub fn read(&mut self, query: &KvOperation) -> KvResult {
         assert!(query.is_read(), "{query:?} may write, so it must be ordered");
         let is_long = |range: &Range| {
             range.keys.contains(END_OF_PAGE)
@@ -156,11 +216,11 @@ impl Store {
         };
         let range = match query {
             KvOperation::Do(Action::Range(range)) if is_long(range) => range,
-            _ => return self.execute(GATEWAY, query),
+            _ => return self.execute(CLIENT, query),
         };
         let keys = KeyRange::between(&range.keys.from, END_OF_PAGE);
         let first_page = KvOperation::Do(Action::Range(Range { keys, ..range.clone() }));
-        let mut result = self.execute(GATEWAY, &first_page);
+        let mut result = self.execute(CLIENT, &first_page);
         if let KvResult::Done { outcome: KvOutcome::Range { next, .. }, .. } = &mut result {
             next.get_or_insert(END_OF_PAGE.into());
         }
@@ -168,18 +228,30 @@ impl Store {
     }
 
     /// The keys under a lock's name at a revision, even if that was compacted since.
-    pub(super) fn queue_at(&self, name: &[u8], revision: u64) -> Vec<Item> {
-        let mut queue: Vec<Item> = Vec::new();
-        for event in self.model.events(&KeyRange::prefix([name, b"/"].concat()), 0, revision) {
-            queue.retain(|item| item.key != event.key);
-            queue.extend(event.item);
-        }
+    pub fn queue_at(&self, name: &[u8], revision: u64) -> Vec<Item> {
+        let mut queue = self.items_at(&KeyRange::prefix([name, b"/"].concat()), revision);
         queue.sort_by_key(|item| item.created);
         queue
     }
 
-    pub(super) fn content(&mut self) -> Content {
-        let mut ask = |operation| match self.execute(GATEWAY, &operation) {
+    /// The keys of a range at a revision, even if that was compacted since.
+    pub fn items_at(&self, keys: &KeyRange, revision: u64) -> Vec<Item> {
+        if revision == self.revision() {
+            let all = self.model.at(SEQ).values();
+            return all.filter(|item| keys.contains(&item.key)).cloned().collect();
+        }
+        let events = self.model.events(keys, 0, revision).into_iter();
+        let items = BTreeMap::from_iter(events.map(|event| (event.key, event.item)));
+        items.into_values().flatten().collect()
+    }
+
+    /// All changes of a range after a revision, even if they were compacted since.
+    pub fn events_after(&self, keys: &KeyRange, after: u64) -> Vec<Event> {
+        self.model.events(keys, after, self.revision())
+    }
+
+    pub fn content(&mut self) -> Content {
+        let mut ask = |operation| match self.execute(CLIENT, &operation) {
             KvResult::Done { outcome, .. } => outcome,
             KvResult::Refused(refusal) => panic!("{operation:?}: {refusal}"),
         };
@@ -212,8 +284,27 @@ pub(super) fn answer_outside_store(operation: &[u8]) -> Option<Blob> {
         return Some(wire::encode(&result).into());
     }
     let first = clients::decode_query(operation)?;
-    let all = [GATEWAY, OTHER].into_iter().zip(client_records());
+    let all = [CLIENT, OTHER].into_iter().zip(client_records());
     Some(wire::encode(&all.filter(|(id, _)| *id >= first).collect::<List<_>>()).into())
+}
+
+/// Keeps only the first event or item, as if they were all large.
+fn shorten_page(operation: &KvOperation, result: &mut KvResult) {
+    let KvResult::Done { outcome, .. } = result else { return };
+    match (operation, outcome) {
+        (_, KvOutcome::Events { events, through }) if events.len() > 1 => {
+            *through = events[1].revision - 1;
+            events.0.truncate(1);
+        }
+        (
+            KvOperation::Do(Action::Range(Range { sort: None, limit: 0, .. })),
+            KvOutcome::Range { items, next, .. },
+        ) if items.len() > 1 => {
+            *next = Some(items[1].key.clone());
+            items.0.truncate(1);
+        }
+        _ => {}
+    }
 }
 
 fn items_in(outcome: &KvOutcome) -> usize {
