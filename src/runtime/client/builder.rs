@@ -7,10 +7,10 @@ use super::own_id;
 use super::task::{Channels, ClientTask, Connections};
 use quorate_config::keys::Keys;
 use quorate_config::{ConfigError, FileFollower};
-use quorate_core::crypto::Ed25519;
+use quorate_core::crypto::{Ed25519, SecretKey};
 use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
 use quorate_message::ToClient;
-use quorate_net::{ConnectionLimits, Directory, Endpoint, FrameSink};
+use quorate_net::{ConnectionLimits, Directory, Endpoint, FrameSink, Identity};
 use quorate_session::{ClientSettings, Session, Setup};
 use quorate_state::RawService;
 use std::path::Path;
@@ -119,22 +119,25 @@ impl ClientBuilder {
     /// its ID, and fails unless enough of them have answered within its timeout.
     ///
     /// Any number of clients can use the same keys, each with its own session.
-    pub async fn connect(mut self) -> Result<Client, ConnectError> {
-        if self.client == ClientId::NONE {
-            let limits = ConnectionLimits::default();
-            let endpoint = Endpoint::new(Arc::clone(&self.directory), &self.keys.identity, limits)?;
-            self.client = own_id::find(&endpoint, self.settings.timeout.into()).await?;
-            self.keys.identity.principal = Principal::Client(self.client);
+    pub async fn connect(self) -> Result<Client, ConnectError> {
+        if self.client != ClientId::NONE {
+            return self.start(self.client, &self.keys.identity);
         }
+        let start = |id| self.start(id, &self.keys.identity.with_principal(Principal::Client(id)));
+        own_id::connect(&self.endpoint(&self.keys.identity)?, self.settings.timeout.into(), start)
+            .await
+    }
+
+    fn endpoint(&self, identity: &Identity) -> Result<Endpoint, ConnectError> {
+        Ok(Endpoint::new(Arc::clone(&self.directory), identity, ConnectionLimits::default())?)
+    }
+
+    fn start(&self, id: ClientId, identity: &Identity) -> Result<Client, ConnectError> {
         let genesis = Arc::clone(self.directory.genesis());
-        let endpoint = Endpoint::new(
-            Arc::clone(&self.directory),
-            self.keys.identity,
-            ConnectionLimits::default(),
-        )?;
+        let endpoint = self.endpoint(identity)?;
         let setup = Setup {
-            client: self.client,
-            signer: Box::new(self.keys.signer),
+            client: id,
+            signer: Box::new(SecretKey::from_seed(self.keys.signer.seed())),
             genesis,
             scheme: Ed25519,
         };
@@ -153,20 +156,20 @@ impl ClientBuilder {
         let began = tokio::time::Instant::now();
         let timeout = Duration::from(self.settings.timeout);
         let peers = Arc::downgrade(&connections.peers);
-        let mut task = ClientTask::new(session, connections, began, self.observer);
-        task.members.cluster_file = self.cluster_file;
+        let mut task = ClientTask::new(session, connections, began, self.observer.clone());
+        task.members.cluster_file = self.cluster_file.clone();
         let wrong_answers = Arc::clone(&task.conduct.wrong_answers);
         let offences = task.conduct.offences.subscribe();
         let epoch = Arc::clone(&task.members.epoch);
         task.spawn(Channels { commands: receiver, data: data_receiver, frames });
         Ok(Client {
-            id: self.client,
+            id,
             commands,
             data,
             began,
             uptime: crate::lease::uptime,
             timeout,
-            service: self.service,
+            service: self.service.clone(),
             epoch,
             wrong_answers,
             writers: Arc::default(),
@@ -174,7 +177,7 @@ impl ClientBuilder {
             offences,
             peers,
             endpoint: Some(endpoint),
-            cluster_path: self.cluster_path,
+            cluster_path: self.cluster_path.clone(),
         })
     }
 }

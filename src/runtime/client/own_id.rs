@@ -1,17 +1,26 @@
 //! Asks the replicas for the ID of a client whose configuration names none.
 
-use crate::ConnectError;
+use crate::known_epochs::learn_current_epoch;
+use crate::{Client, ConnectError};
 use quorate_core::types::{ClientId, Principal};
 use quorate_net::{ConnectionRefusal, DialError, Endpoint};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns the ID on which `f + 1` replicas agree. With the word of a single one, a faulty replica
-/// could have the client refused by all others.
-pub(crate) async fn find(endpoint: &Endpoint, timeout: Duration) -> Result<ClientId, ConnectError> {
+/// Starts a client under each ID that a replica names, and returns the one whose ID is confirmed.
+/// With the word of a single replica, a faulty one could have the client refused by all others.
+///
+/// Usually, `f + 1` replicas confirm the ID. But an old cluster file may lead to only one replica,
+/// which then tells the client of the current members. So it is also enough that those serve it.
+pub(crate) async fn connect(
+    endpoint: &Endpoint,
+    timeout: Duration,
+    start: impl Fn(ClientId) -> Result<Client, ConnectError>,
+) -> Result<Client, ConnectError> {
     let committee = endpoint.directory().genesis().latest_epoch().committee();
     let ask = |replica, pause| {
         let endpoint = endpoint.clone();
@@ -22,23 +31,32 @@ pub(crate) async fn find(endpoint: &Endpoint, timeout: Duration) -> Result<Clien
     };
     let mut questions = JoinSet::from_iter(committee.replicas().map(|id| ask(id, Duration::ZERO)));
     let mut named = BTreeMap::new();
+    let mut clients = BTreeMap::new();
+    let mut trials = JoinSet::new();
     let mut failures = BTreeMap::new();
     let deadline = tokio::time::sleep(timeout);
     tokio::pin!(deadline);
     loop {
         let joined = tokio::select! {
             Some(joined) = questions.join_next() => joined,
+            Some(Ok(trial)) = trials.join_next() => match trial {
+                Ok(client) => return Ok(client),
+                Err(_) => continue,
+            },
             () = &mut deadline => break,
         };
         match joined.expect("a question does not panic") {
             (replica, Ok(own)) => {
                 failures.remove(&replica);
                 named.insert(replica, own);
-                let count = named.values().filter(|other| **other == own).count();
-                if let Principal::Client(id) = own
-                    && count >= committee.weak_quorum()
+                let Principal::Client(id) = own else { continue };
+                if let Entry::Vacant(entry) = clients.entry(id) {
+                    let client = entry.insert(start(id)?).clone();
+                    trials.spawn(async { learn_current_epoch(&client).await.map(|()| client) });
+                }
+                if named.values().filter(|other| **other == own).count() >= committee.weak_quorum()
                 {
-                    return Ok(id);
+                    return Ok(clients[&id].clone());
                 }
             }
             (replica, Err(error)) => {

@@ -21,6 +21,11 @@ impl Identity {
         Identity { principal, secret: tls_secret }
     }
 
+    /// The same key, for another member.
+    pub fn with_principal(&self, principal: Principal) -> Identity {
+        Identity::new(principal, SecretKey::from_seed(self.secret.seed()))
+    }
+
     /// The public TLS key.
     pub fn public(&self) -> PublicKey {
         self.secret.public()

@@ -8,7 +8,7 @@ use quorate_client::{Action, Client, ClientBuilder, Error, KeyValueClient};
 use quorate_config as config;
 use quorate_config::keys;
 use quorate_core::name::Name;
-use quorate_core::types::{ReplicaId, Timestamp};
+use quorate_core::types::{ClientId, ReplicaId, Timestamp};
 use quorate_message::{
     AdminVerdict, Change, ChangeProposal, ClientChange, Command, CommandRefusal, Overview,
     Parameters, ProposalId, ProposalStatus, ReplicaRef, ReplicaRequest, Response, SignedProposal,
@@ -123,6 +123,29 @@ fn node_file(cluster: &Cluster, id: usize) -> PathBuf {
 fn lists_members(path: &Path, members: &[u16]) -> bool {
     let file = config::ClusterFile::load(path).expect("a valid file");
     file.directory().expect("a valid file").replicas().keys().map(|id| &id.0).eq(members)
+}
+
+/// An administrator's machine may run no command for a year, and must then work in an emergency.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: CI runs it in a release build"]
+async fn client_without_an_id_finds_the_cluster_through_the_last_replica_of_its_old_file() {
+    let mut cluster = Cluster::start(frequent_checkpoints()).await;
+    let followed_path = cluster.layout.directory.join("old.toml");
+    std::fs::copy(&cluster.layout.cluster, &followed_path).expect("a writable disk");
+    let config = ClientConfig { id: ClientId::NONE, followed_path, ..cluster.client_config(1) };
+    let admin = Admin::connect(&cluster).await;
+    for (old, new) in [(0, 4), (1, 5)] {
+        join(&mut cluster, &admin, new, Some(old)).await;
+        admin.wait_for_members(&Vec::from_iter(old + 1..=new)).await;
+        within("the old replica stops", cluster.take_node(usize::from(old)).ended()).await;
+    }
+    cluster.stop_replica(2).await;
+
+    let builder = ClientBuilder::from_config(&config).expect("valid keys");
+    let client = builder.timeout(TEST_TIMEOUT).connect().await.expect("replica 3 tells its ID");
+    assert_eq!(client.id(), ClientId(1));
+    KeyValueClient::new(client).put("key", "value").await.expect("three replicas run");
+    until("a current file", async || lists_members(&config.followed_path, &[2, 3, 4, 5])).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
