@@ -302,7 +302,7 @@ impl PeerConnection {
     }
 
     /// Waits until the connection's limit allows this frame.
-    async fn received(
+    pub async fn received(
         &self,
         tls_key: PublicKey,
         frame: Result<Bytes, AbuseError>,

@@ -19,7 +19,7 @@ pub(crate) struct Membership {
     pub(crate) cluster_file: Option<FileFollower>,
     followed: Epoch,
     /// Whether the epoch `followed` has been confirmed as current by a quorum of its members.
-    is_confirmed: bool,
+    pub(super) is_confirmed: bool,
     /// An idle client sends reads just to learn whether the membership has changed. This is the
     /// ticket of the latest such read.
     check: Option<Ticket>,

@@ -1,3 +1,5 @@
+mod outages;
+
 use super::calls::Waiting;
 use super::{ClientTask, Connections};
 use crate::callers::Call;

@@ -39,7 +39,7 @@ impl Scene {
     fn is_mild(&self) -> bool {
         let failures = self.plan.faults.iter().map(|(_, fault)| match fault {
             Fault::Fails(error, _, count) if *error != Error::Closed => Some(*count),
-            Fault::HangsUp | Fault::Compacts => Some(0),
+            Fault::HangsUp | Fault::Compacts | Fault::RefusesStream => Some(0),
             _ => None,
         });
         failures.sum::<Option<usize>>().is_some_and(|failures| failures <= 8)
@@ -122,6 +122,10 @@ impl Scene {
 
     /// Closes the client while another task waits for a change, and a third wants a new lease.
     async fn close(&self) {
+        // The revocation of a lease that was just dropped may not have left yet, or be on its way.
+        if let milliseconds @ 1.. = self.one_of(&[0, 1, 1, 3]) {
+            sleep(Duration::from_millis(milliseconds)).await;
+        }
         self.cluster.note("close");
         let began = Instant::now();
         let leases = self.leases_asked_for();
@@ -150,7 +154,7 @@ async fn use_lease(scene: &Scene) {
         Some(Err(error)) => scene.check_error(&error),
         None => {}
     }
-    if scene.below(4) == 0 {
+    if scene.below(2) == 0 {
         return scene.close().await;
     }
     scene.check_that_leases_end(ttl).await;
@@ -206,9 +210,11 @@ async fn hold_lease(scene: &Scene, lease: Rc<Lease>, ttl: Duration) {
     }
 }
 
-/// Adds waiters whose keys are sorted the other way round than they were created.
+/// Adds waiters. The order of their keys, and of ours, has nothing to do with that of the queue.
 fn add_rivals(scene: &Scene, name: &str, count: u64) {
-    let put = |number: u64| raw::Action::put(format!("{name}/{number:02}"), "rival");
+    let put = |number: u64| {
+        raw::Action::put(format!("{name}/{}{number:02}", scene.one_of(&["!", "z", "z"])), "rival")
+    };
     let first = 99 - scene.revision();
     scene.cluster.write_for_other(KvOperation::Do(put(first)));
     if count > 1 {
@@ -241,10 +247,18 @@ fn queue(store: &Store, name: &str) -> Vec<raw::Item> {
 async fn use_lock(scene: &Scene) {
     let name = scene.one_of(&["free", "held"]);
     let ttl = scene.any_ttl();
-    if let count @ 1.. = scene.one_of(&[0, 0, 0, 1, 2, 34]) {
+    if let count @ 1.. = scene.one_of(&[0, 0, 1, 1, 2, 2, 6]) {
         add_rivals(scene, name, count);
     }
-    if let Some(lock) = acquire(scene, name, ttl).await {
+
+    // Further waiters arrive around the moment at which we read the queue.
+    let arrive = async {
+        if let count @ 1.. = scene.one_of(&[0, 1, 5]) {
+            sleep(Duration::from_millis(scene.one_of(&[3, 7, 11]))).await;
+            add_rivals(scene, name, count);
+        }
+    };
+    if let (Some(lock), ()) = tokio::join!(acquire(scene, name, ttl), arrive) {
         hold_lock(scene, name, Rc::new(lock), ttl).await;
     }
     scene.check_that_leases_end(ttl).await;
@@ -335,6 +349,10 @@ async fn hold_lock(scene: &Scene, name: &'static str, lock: Rc<Lock>, ttl: Durat
     }
     match scene.below(4) {
         0 => scene.close().await,
+        1 if scene.below(2) == 0 => {
+            drop(lock);
+            scene.close().await;
+        }
         1 => {}
         _ => unlock(scene, Rc::into_inner(lock).expect("the story has the only reference")).await,
     }

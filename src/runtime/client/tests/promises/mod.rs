@@ -134,7 +134,7 @@ fn any_fault(random: &mut Random) -> Fault {
     let fate = one_of(random, &[Fate::Lost, Fate::Executed, Fate::Late]);
     let delay = Duration::from_secs(one_of(random, &[1, 3, 8]));
     let unknown = Error::Unknown { declined: None, missing: DisconnectedReplicas::default() };
-    match random.below(11) {
+    match random.below(12) {
         0 => Fault::Outage(3 * TIMEOUT / 2, fate),
         1 => Fault::HangsUp,
         2 | 3 => Fault::Compacts,
@@ -142,6 +142,7 @@ fn any_fault(random: &mut Random) -> Fault {
         5 => Fault::DelaysAnswer(delay),
         6 => Fault::Suspends(delay),
         7 => Fault::Fails(unknown, fate, one_of(random, &[1, 2])),
+        8 => Fault::RefusesStream,
         _ => one_of(random, &Fault::all()),
     }
 }

@@ -73,6 +73,7 @@ struct State {
     record: Record,
     failures: VecDeque<(Error, Fate)>,
     fate_in_outage: Fate,
+    refuses_stream: bool,
     late: Vec<KvOperation>,
     /// Until when something is known to go on.
     busy_until: Instant,
@@ -97,6 +98,7 @@ impl Cluster {
             record: Record::default(),
             failures: VecDeque::new(),
             fate_in_outage: Fate::Lost,
+            refuses_stream: false,
             late: Vec::new(),
             busy_until: Instant::now(),
             has_quorum,
@@ -305,6 +307,7 @@ impl State {
                 }
                 Fault::DelaysRequest(duration) => delays.request = duration,
                 Fault::DelaysAnswer(duration) => delays.answer = duration,
+                Fault::RefusesStream => self.refuses_stream = true,
                 Fault::Suspends(duration) => delays.suspension = duration,
             }
             self.stay_busy(delays.request + delays.answer);
@@ -377,8 +380,12 @@ impl State {
         Ok(result.to_bytes().into())
     }
 
-    /// A stream has no errors. If the store refuses it, the watch meets them in its ordered query.
+    /// A stream has no errors. If it is refused, the watch meets them in its ordered query.
     fn stream(&mut self, query: &WatchQuery) -> Blob {
+        if std::mem::take(&mut self.refuses_stream) || !self.failures.is_empty() {
+            self.tell(format!("the stream of {query:?} is refused"));
+            return Blob::default();
+        }
         self.tell(format!("{query:?} is streamed"));
         self.store.order(&KvOperation::Watch(query.clone())).to_bytes().into()
     }

@@ -34,6 +34,8 @@ pub enum Fault {
     DelaysAnswer(Duration),
     /// Like a delayed answer, but the client's machine sleeps, so its timers stand still.
     Suspends(Duration),
+    /// The replicas refuse the next page of a stream.
+    RefusesStream,
 }
 
 /// What happens during a call. The numbers count the requests that the client sends.
@@ -65,7 +67,7 @@ impl Plan {
 }
 
 impl Fault {
-    /// All faults but the delays, which only matter if leases can expire.
+    /// All faults but those that matter only with streams, or if leases can expire.
     pub fn all() -> Vec<Fault> {
         let mut all = vec![Fault::Outage(TIMEOUT / 2, Fate::Lost)];
         for fate in [Fate::Lost, Fate::Executed, Fate::Late] {

@@ -297,7 +297,7 @@ fn shorten_page(operation: &KvOperation, result: &mut KvResult) {
             events.0.truncate(1);
         }
         (
-            KvOperation::Do(Action::Range(Range { sort: None, limit: 0, .. })),
+            KvOperation::Do(Action::Range(Range { sort: None, .. })),
             KvOutcome::Range { items, next, .. },
         ) if items.len() > 1 => {
             *next = Some(items[1].key.clone());
