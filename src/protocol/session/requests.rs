@@ -144,6 +144,8 @@ pub(super) struct Requests {
     config: Config,
     /// The highest number assigned to an operation.
     used: RequestNumber,
+    /// The end of the last bundle with a caller that has given up after an unknown outcome.
+    unsettled: RequestNumber,
     bundles: BTreeMap<RequestNumber, Bundle>,
     open: BTreeMap<RequestNumber, Operation>,
     /// Bundles refused for lack of room. They are signed again with a newer acknowledgement.
@@ -170,6 +172,7 @@ impl Requests {
             author,
             config,
             used: RequestNumber(0),
+            unsettled: RequestNumber(0),
             bundles: BTreeMap::new(),
             open: BTreeMap::new(),
             without_room: BTreeSet::new(),
@@ -359,7 +362,11 @@ impl Requests {
     pub(super) fn send_queued(&mut self, now: Instant, primary: ReplicaId, out: &mut Output) {
         self.make_room();
         let acknowledged = self.acknowledged();
-        let end = self.window_above(acknowledged);
+
+        // A caller settles an unknown outcome with an ordered read, which must acknowledge it. But
+        // its bundle may still be open for other callers, so we sign nothing new until that ends.
+        let end =
+            if acknowledged < self.unsettled { self.used } else { self.window_above(acknowledged) };
         let open = self.bundles.values_mut().map(|bundle| &mut bundle.sent);
         self.delivery.follow_primary(now, primary, open, out);
 
@@ -706,7 +713,10 @@ impl Requests {
                 continue;
             };
             caller.ticket = None;
-            caller.deadline = None;
+            if caller.deadline.take().is_none() {
+                let last = RequestNumber(first.0 + (bundle.operations.len() as u64 - 1));
+                self.unsettled = self.unsettled.max(last);
+            }
             bundle.deadline = first_deadline(&bundle.callers);
             if bundle.tickets().next().is_none() {
                 self.remove(first);
@@ -823,7 +833,7 @@ mod invariants {
                 counted: bundles, open, without_room, awaiting_receipts, executed, expiries;
                 nested: queue, delivery, accepted;
                 single: author;
-                fixed: config, used, active_at, min_valid_from;
+                fixed: config, used, unsettled, active_at, min_valid_from;
             });
             inspection.is_current("the committee for requests", config.committee);
             let mut sent = bundles.values().map(|bundle| &bundle.sent);

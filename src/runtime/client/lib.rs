@@ -59,14 +59,11 @@
 //! is [`Error::Unknown`], which means that the operation may have been executed, or may still be.
 //! The client will not report the outcome later.
 //!
-//! To find out what happened, wait until all calls have returned that are in progress on the same
-//! client or its clones, and then send an *ordered* read ([`KeyValueClient::get_ordered`],
-//! [`TypedClient::query_ordered`]). If the operation was not executed before that read, it never
-//! will be.
-//!
-//! This works because an ordered read tells the cluster that the client has finished with all
-//! requests before the oldest one still in progress. A call that began after yours counts too,
-//! because the two may share one signed request.
+//! To find out what happened, send an *ordered* read on the same client or one of its clones
+//! ([`KeyValueClient::get_ordered`], [`TypedClient::query_ordered`]). If the operation was not
+//! executed before that read, it never will be, because the read tells the cluster that the client
+//! has finished with it. That holds only once the call has returned its error, so not for a write
+//! whose future you have dropped.
 //!
 //! An ordinary quorum read does not settle the outcome, because the operation might still be
 //! executed after the read.

@@ -5,6 +5,7 @@
 //! 3. An operation gets one number. It gets none if its caller was told so, or has left the queue.
 //! 4. The queue keeps its order, and holds an operation back only briefly.
 //! 5. The session acknowledges all numbers that nobody needs any more, and no others.
+//! 6. Once a caller has given up on an unknown outcome, the next new request acknowledges it.
 
 use super::*;
 use crate::pacing::{MAX_BUNDLES, USUAL_BUNDLES};
@@ -250,6 +251,7 @@ impl Model {
     fn check_new_request(&mut self, request: Request) {
         let mut number = self.used() + 1;
         assert_eq!(request.first.0, number, "{request:?} skips numbers");
+        assert!(request.acknowledged.0 >= self.unsettled, "{request:?} settles no unknown outcome");
         let mut tickets =
             Vec::from_iter(request.operations.iter().map(|bytes| self.tickets[bytes]));
         tickets.dedup();
@@ -334,8 +336,10 @@ impl Model {
     fn may_send(&self) -> bool {
         let unsigned = self.callers.values().filter(|caller| caller.signed.is_none());
         let wanted: usize = unsigned.map(|caller| caller.operations.len()).sum();
-        let end = self.client.session.acknowledged().0 + self.window;
-        self.session_query.is_none() && self.used() + BUNDLE.min(wanted as u64) <= end
+        let RequestNumber(acknowledged) = self.client.session.acknowledged();
+        self.session_query.is_none()
+            && acknowledged >= self.unsettled
+            && self.used() + BUNDLE.min(wanted as u64) <= acknowledged + self.window
     }
 
     pub(super) fn check_that_the_queue_moves(&self) {

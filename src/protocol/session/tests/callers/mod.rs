@@ -110,6 +110,8 @@ struct Model {
     /// The session's unanswered question for a `valid_from`.
     session_query: Option<Nonce>,
     expired_session: Option<Seq>,
+    /// The highest number whose caller has given up after an unknown outcome.
+    unsettled: u64,
     /// When a request of each kind was last sent or had a result.
     active_at: BTreeMap<Kind, Instant>,
     /// Since when nothing has kept the session from sending. `None` while something does.
@@ -184,6 +186,7 @@ impl Model {
             seq: Seq(1),
             session_query: None,
             expired_session: None,
+            unsettled: 0,
             active_at: BTreeMap::new(),
             free_since: None,
             watches: Vec::new(),

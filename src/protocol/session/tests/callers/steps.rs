@@ -150,6 +150,9 @@ impl Model {
 
     fn give_up(&mut self, ticket: Ticket) {
         let caller = self.callers.remove(&ticket);
+        if let Some(Caller { is_told: true, signed: Some((index, _)), .. }) = caller {
+            self.unsettled = self.unsettled.max(*self.requests[index].numbers.end());
+        }
         let was_open = self.client.session.abandon(self.now(), ticket);
         assert_eq!(was_open, caller.is_some(), "abandoning {ticket:?}: {caller:?}");
         if matches!(caller, Some(Caller { kind: Kind::Read(_), signed: Some(_), .. })) {
@@ -260,10 +263,16 @@ impl Model {
     fn execute(&mut self, random: &mut Random) {
         let Some(index) = self.any_request(random) else { return };
         let numbers = &self.requests[index].numbers;
-        let room = random.between(*numbers.start(), numbers.end() + 4);
+        let beyond = one_of(random, &[0, 4]);
+        let room = random.between(*numbers.start(), numbers.end() + beyond);
         self.execute_below(index, room);
-        if random.below(2) == 0 {
-            self.reply_to(index, &CORRECT[..2]);
+
+        // The replies about each operation may be lost, or arrive at once.
+        let share = one_of(random, &[0, 500, 500, 1_000]);
+        for number in self.requests[index].numbers.clone() {
+            if random.in_thousand(share) {
+                CORRECT[..2].iter().for_each(|replica| self.reply_once(number, *replica));
+            }
         }
     }
 
