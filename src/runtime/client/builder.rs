@@ -10,7 +10,7 @@ use quorate_config::{ConfigError, FileFollower};
 use quorate_core::crypto::{Ed25519, SecretKey};
 use quorate_core::types::{ClientId, Principal, ReplicaId, Span};
 use quorate_message::ToClient;
-use quorate_net::{ConnectionLimits, Directory, Endpoint, FrameSink, Identity};
+use quorate_net::{ConnectionLimits, Directory, Endpoint, FrameSink};
 use quorate_session::{ClientSettings, Session, Setup};
 use quorate_state::RawService;
 use std::path::Path;
@@ -120,21 +120,24 @@ impl ClientBuilder {
     ///
     /// Any number of clients can use the same keys, each with its own session.
     pub async fn connect(self) -> Result<Client, ConnectError> {
+        let limits = ConnectionLimits::default;
+        let endpoint = Endpoint::new(Arc::clone(&self.directory), &self.keys.identity, limits())?;
         if self.client != ClientId::NONE {
-            return self.start(self.client, &self.keys.identity);
+            return Ok(self.start(self.client, endpoint));
         }
-        let start = |id| self.start(id, &self.keys.identity.with_principal(Principal::Client(id)));
-        own_id::connect(&self.endpoint(&self.keys.identity)?, self.settings.timeout.into(), start)
-            .await
+
+        // The clients must not share their list of members. A faulty replica could otherwise lead
+        // the one with its false ID into an old epoch, and thereby disconnect the true one.
+        let start = |id| {
+            let identity = self.keys.identity.with_principal(Principal::Client(id));
+            Ok(self
+                .start(id, Endpoint::new(self.directory.independent_copy(), identity, limits())?))
+        };
+        own_id::connect(&endpoint, self.settings.timeout.into(), start).await
     }
 
-    fn endpoint(&self, identity: &Identity) -> Result<Endpoint, ConnectError> {
-        Ok(Endpoint::new(Arc::clone(&self.directory), identity, ConnectionLimits::default())?)
-    }
-
-    fn start(&self, id: ClientId, identity: &Identity) -> Result<Client, ConnectError> {
+    fn start(&self, id: ClientId, endpoint: Endpoint) -> Client {
         let genesis = Arc::clone(self.directory.genesis());
-        let endpoint = self.endpoint(identity)?;
         let setup = Setup {
             client: id,
             signer: Box::new(SecretKey::from_seed(self.keys.signer.seed())),
@@ -162,7 +165,7 @@ impl ClientBuilder {
         let offences = task.conduct.offences.subscribe();
         let epoch = Arc::clone(&task.members.epoch);
         task.spawn(Channels { commands: receiver, data: data_receiver, frames });
-        Ok(Client {
+        Client {
             id,
             commands,
             data,
@@ -178,6 +181,6 @@ impl ClientBuilder {
             peers,
             endpoint: Some(endpoint),
             cluster_path: self.cluster_path.clone(),
-        })
+        }
     }
 }

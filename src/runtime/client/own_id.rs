@@ -49,7 +49,11 @@ pub(crate) async fn connect(
             (replica, Ok(own)) => {
                 failures.remove(&replica);
                 named.insert(replica, own);
-                let Principal::Client(id) = own else { continue };
+                // Under `NONE`, a client could connect and read, but never write.
+                let id = match own {
+                    Principal::Client(id) if id != ClientId::NONE => id,
+                    _ => continue,
+                };
                 if let Entry::Vacant(entry) = clients.entry(id) {
                     let client = entry.insert(start(id)?).clone();
                     trials.spawn(async { learn_current_epoch(&client).await.map(|()| client) });

@@ -154,6 +154,12 @@ impl Directory {
         self
     }
 
+    /// A directory as this one was at first, which follows the later epochs by itself.
+    pub fn independent_copy(&self) -> Directory {
+        let copy = Directory::new(Arc::clone(&self.genesis), self.first_addresses.clone());
+        copy.expect("this directory has the same members").with_overrides(self.overrides.clone())
+    }
+
     pub fn overrides(&self) -> &BTreeMap<ReplicaId, String> {
         &self.overrides
     }
