@@ -7,6 +7,7 @@ use crate::convert::{key_value, signed};
 use crate::state_machine::transitions::Transition;
 use crate::state_machine::{Limits, Topic};
 use prost::Message;
+use quorate_core::wire::Blob;
 use quorate_kv::Event;
 use quorate_state::KeyRange;
 use std::collections::VecDeque;
@@ -20,6 +21,8 @@ const CHANGE_OVERHEAD: usize = 640;
 /// After this many widenings, the next one goes to all readable keys. Each widening delays all events
 /// by up to a round trip, and a caller could otherwise force one for each byte of a watched key.
 const MAX_WIDENINGS: usize = 8;
+
+const MAX_LOGGED_BYTES: usize = 64;
 
 /// A change of a key.
 #[derive(Clone, Debug)]
@@ -117,6 +120,13 @@ impl Feed {
 
     pub(crate) fn keys(&self) -> &KeyRange {
         &self.keys
+    }
+
+    /// Callers choose the keys, so we log only their beginnings.
+    pub(super) fn log(&self, message: &str) {
+        let shortened = |key: &[u8]| Blob::from(&key[..key.len().min(MAX_LOGGED_BYTES)]);
+        let until = self.keys.until.as_deref().map(shortened);
+        tracing::info!(from = ?shortened(&self.keys.from), ?until, "{message}");
     }
 
     /// All changes up to this revision are known.

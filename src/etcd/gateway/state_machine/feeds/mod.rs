@@ -135,7 +135,7 @@ impl Feeds {
         }
         Transition::FeedIsWidened.note();
         feed.widen(keys);
-        tracing::info!(keys = ?feed.keys(), "follows more keys");
+        feed.log("follows more keys");
         *since = context.now;
 
         // The new question replaces the old one, whose next reply would lack the added keys. In the
@@ -173,7 +173,7 @@ impl Feeds {
     }
 
     fn start(&mut self, id: FeedId, feed: Feed, context: &mut Context) {
-        tracing::info!(keys = ?feed.keys(), "follows keys");
+        feed.log("follows keys");
         context.ask(Actor::Feed(id), Question::Watch(feed.topic()));
         context.set_timer(Actor::Feed(id), FIRST_UPDATE);
         self.running.insert(id, Running { feed, stage: Stage::Following, since: context.now });
@@ -226,7 +226,7 @@ impl Feeds {
         let is_used = feed.has_subscribers() || is_mirrored;
         if !is_used && context.now.since(*since) >= MIN_LIFETIME {
             Transition::UnusedFeedEnds.note();
-            tracing::info!(keys = ?feed.keys(), "no longer follows keys");
+            feed.log("no longer follows keys");
             context.outputs.push_back(Output::Free(Box::new(self.running.remove(&id))));
             self.resume_widenings(context);
             return context.end(actor);
@@ -238,7 +238,7 @@ impl Feeds {
         let must_ask = match stage {
             Stage::Following if may_narrow && feed.narrow() => {
                 Transition::FeedIsNarrowed.note();
-                tracing::info!(keys = ?feed.keys(), "follows fewer keys");
+                feed.log("follows fewer keys");
                 *since = context.now;
                 feed.update_previous();
                 true
