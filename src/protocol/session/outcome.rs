@@ -152,6 +152,17 @@ impl ReplicaResponses {
         ReplicaResponses { results, min_up_to_date: 2, weak_quorum: 2, watch_revision: 0 }
     }
 
+    /// The responses of three of four replicas.
+    #[cfg(feature = "testing")]
+    pub fn of_three(results: [Blob; 3]) -> ReplicaResponses {
+        ReplicaResponses {
+            results: results.into(),
+            min_up_to_date: 1,
+            weak_quorum: 2,
+            watch_revision: 0,
+        }
+    }
+
     /// The latest value of a number that only grows, from the number in each answer. At least one
     /// correct replica has reached it, and it includes every write that was acknowledged before the
     /// read began. None if the answers do not tell.

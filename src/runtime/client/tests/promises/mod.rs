@@ -97,9 +97,10 @@ fn run(story: impl AsyncFn(&Scene), seed: u64, plan: Plan) -> usize {
     }
 
     block_on(async {
-        let (script, client) = Script::with_client();
-        let cluster = Cluster::start(script, watch::Sender::new(true));
         let mut random = Random::new(seed);
+        let (mut script, client) = Script::with_client();
+        script.has_laggards = one_in(&mut random, 4);
+        let cluster = Cluster::start(script, watch::Sender::new(true));
         cluster.store().has_small_pages = one_in(&mut random, 2);
         cluster.let_leases_expire();
         cluster.begin(&plan);

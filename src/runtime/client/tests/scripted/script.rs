@@ -76,6 +76,9 @@ pub type Answer = Box<dyn FnOnce(Result<Blob, Error>) + Send>;
 pub struct Script {
     commands: mpsc::Receiver<Command>,
     data: mpsc::Receiver<Waiting>,
+    /// Whether a liar and a lagging replica report the revision before the latest, while the fourth
+    /// replica is silent.
+    pub has_laggards: bool,
     /// How far each watch has been answered.
     positions: Vec<(Weak<Subscription>, Arc<Mutex<Position>>)>,
 }
@@ -103,7 +106,15 @@ impl Script {
             endpoint: None,
             cluster_path: None,
         };
-        (Script { commands: command_receiver, data: data_receiver, positions: Vec::new() }, client)
+        (
+            Script {
+                commands: command_receiver,
+                data: data_receiver,
+                has_laggards: false,
+                positions: Vec::new(),
+            },
+            client,
+        )
     }
 
     /// Waits for the client's next request. None once the client is closed or dropped.
@@ -138,7 +149,9 @@ impl Script {
                 (Asked::Read(query), answer(reply, |result| ReadResponse { result, how }))
             }
             Command::Call(Waiting { call: Call::ReadEach(_, query, reply), .. }) => {
-                (Asked::Read(query), answer(reply, ReplicaResponses::unanimous))
+                let responses =
+                    if self.has_laggards { with_laggards } else { ReplicaResponses::unanimous };
+                (Asked::Read(query), answer(reply, responses))
             }
             Command::Watch(subscription, reply) => self.watch(&subscription, reply),
             _ => panic!("a scripted client only orders, reads and watches"),
@@ -180,6 +193,14 @@ impl Script {
         };
         (Asked::Events(query), answer(reply, progress))
     }
+}
+
+fn with_laggards(result: Blob) -> ReplicaResponses {
+    let Ok(KvResult::Done { revision, outcome }) = KvResult::from_bytes(&result) else {
+        return ReplicaResponses::unanimous(result);
+    };
+    let earlier = Blob::from(KvResult::Done { revision: revision - 1, outcome }.to_bytes());
+    ReplicaResponses::of_three([result, earlier.clone(), earlier])
 }
 
 fn order(operations: Vec<Blob>) -> Asked {
