@@ -23,6 +23,10 @@ pub const MAX_WAITING_BYTES: u64 = 16 << 20;
 /// Waiting for more bytes would only leave the replicas idle.
 const ENOUGH_BYTES: u64 = 512 << 10;
 
+/// How far the deadlines in a bundle may be from that of its first caller. Once one of them has
+/// passed, the session signs nothing new until the bundle ends, not even a lease renewal.
+const MAX_SPREAD: Span = Span::seconds(1);
+
 /// The operations of one caller.
 pub(super) struct Submission {
     pub(super) ticket: Ticket,
@@ -225,7 +229,8 @@ impl Part {
             size += bytes(&submission.operations);
             let is_too_large =
                 count > parameters.bundle_operations || size > parameters.bundle_bytes;
-            if is_too_large && callers > 0 {
+            let spread = Span(submission.deadline.0.abs_diff(self.waiting[0].deadline.0));
+            if (is_too_large || spread > MAX_SPREAD) && callers > 0 {
                 break;
             }
             if count > room {

@@ -201,7 +201,7 @@ async fn submit_operation(
         _ => {
             // Rust's `get` reads at a revision, and the other clients read without one.
             let got = if random.below(2) == 0 {
-                client.get(key).await.map(|got| value(got))
+                client.get(key).await.map(value)
             } else {
                 client.raw_get(key, None).await.map(|item| item.map(|item| item.value))
             };

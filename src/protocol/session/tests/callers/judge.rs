@@ -308,6 +308,8 @@ impl Model {
         let Some(caller) = self.callers.get(&ticket) else { panic!("{ticket:?} has ended") };
         assert!(caller.signed.is_none(), "{caller:?} gets a second number");
         assert!(caller.deadline > self.now(), "{caller:?} is signed after its deadline");
+        let spread = Span(caller.deadline.0.abs_diff(self.callers[&first].deadline.0));
+        assert!(spread <= Span::seconds(1), "{caller:?} could hold up all others for {spread}");
         for (other, waiting) in self.queued() {
             let is_ahead = waiting.kind == caller.kind && *other < ticket;
             let is_older = waiting.began < self.callers[&first].began;

@@ -67,6 +67,8 @@ pub struct Record {
     pub outages: Vec<(Instant, Instant)>,
 }
 
+type Observer = Box<dyn Fn(&Store)>;
+
 struct State {
     store: Store,
     plan: Plan,
@@ -80,7 +82,7 @@ struct State {
     revision: watch::Sender<u64>,
     has_quorum: watch::Sender<bool>,
     hangs_up: Rc<Notify>,
-    observers: Vec<Rc<dyn Fn(&Store)>>,
+    observers: Vec<Observer>,
 }
 
 /// A handle of the cluster.
@@ -153,7 +155,7 @@ impl Cluster {
 
     /// Calls `observer` whenever a request arrives, or the store changes.
     pub fn observe(&self, observer: impl Fn(&Store) + 'static) {
-        self.0.borrow_mut().observers.push(Rc::new(observer));
+        self.0.borrow_mut().observers.push(Box::new(observer));
     }
 
     /// Ends each new lease at the earliest moment that the protocol allows. Without this, the

@@ -172,9 +172,12 @@ impl Store {
     pub(super) fn expire_leases(&mut self) {
         let Some(expiries) = &mut self.expiries else { return };
         self.time = BEGINNING.plus(script::elapsed());
-        for (LeaseId(id), _) in expiries.extract_if(.., |_, end| *end <= self.time) {
-            self.model.report_timers(ReplicaId(0), &[(id, Seq(SEQ))], Epoch::FIRST, 1, SEQ);
-        }
+        expiries.retain(|LeaseId(id), end| {
+            if *end <= self.time {
+                self.model.report_timers(ReplicaId(0), &[(*id, Seq(SEQ))], Epoch::FIRST, 1, SEQ);
+            }
+            *end > self.time
+        });
     }
 
     pub fn has_lease(&self, lease: LeaseId) -> bool {
