@@ -12,6 +12,7 @@ use quorate_core::types::Digest;
 use quorate_message::ClientMessage;
 use quorate_net::ReceivedFrame;
 use quorate_session::{MAX_READS, MAX_WAITING_OPERATIONS};
+use quorate_state::SessionRefusal;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -32,12 +33,20 @@ enum Method {
     Read,
 }
 
-/// The number under which the replicas have executed each operation.
-type Executed = Rc<RefCell<BTreeMap<Blob, u64>>>;
+#[derive(Default)]
+struct Replicas {
+    /// Whether they have no room for results. Otherwise, an outage only delays the messages.
+    are_full: bool,
+    /// The number under which each operation has arrived.
+    numbers: BTreeMap<Blob, u64>,
+}
+
+/// The beginning of an ordered read that is to settle the outcome of the operation behind it.
+const SETTLE: &[u8] = b"settle ";
 
 #[test]
 fn each_call_ends_with_its_own_result_or_at_its_own_timeout() {
-    for seed in 0..12 {
+    for seed in 0..20 {
         block_on(run(&mut Random::new(seed), None));
     }
 }
@@ -52,15 +61,19 @@ fn calls_end_in_time_although_the_session_has_no_room_for_them() {
 }
 
 async fn run(random: &mut Random, flood: Option<(Method, usize)>) {
-    let (is_up, executed, client) = start();
+    let (is_up, replicas, client) = start();
     call(client.clone(), Method::Write, operation(Method::Write, 0)).await.expect("all is well");
 
-    is_up.send_replace(false);
+    let are_full = flood.is_none() && random.below(3) == 0;
+    replicas.borrow_mut().are_full = are_full;
+    is_up.send_replace(are_full);
     let outage =
         if flood.is_some() { 3 * TIMEOUT } else { TIMEOUT * one_of(random, &[1, 2, 4]) / 2 };
     let end = time::Instant::now() + outage;
+    let healing = Rc::clone(&replicas);
     spawn_local(async move {
         time::sleep_until(end).await;
+        healing.borrow_mut().are_full = false;
         is_up.send_replace(true);
     });
 
@@ -89,7 +102,7 @@ async fn run(random: &mut Random, flood: Option<(Method, usize)>) {
         call(client.clone(), Method::Write, later).await.expect("the outage leaves no trace");
     }
     for operation in unsent.into_iter().flatten() {
-        assert!(!executed.borrow().contains_key(&operation), "{operation:?} was not sent");
+        assert!(!replicas.borrow().numbers.contains_key(&operation), "{operation:?} was not sent");
     }
 }
 
@@ -116,7 +129,8 @@ async fn judge_call(
 ) -> Option<Blob> {
     let deadline = time::Instant::now() + TIMEOUT;
     let result =
-        time::timeout_at(deadline + TOLERANCE, call(client, method, operation.clone())).await;
+        time::timeout_at(deadline + TOLERANCE, call(client.clone(), method, operation.clone()))
+            .await;
     let error = match result.unwrap_or_else(|_| panic!("{method:?} misses its timeout")) {
         Ok(result) => {
             assert_eq!(result, operation);
@@ -132,13 +146,18 @@ async fn judge_call(
         (Method::Read, Error::NoQuorum { .. }) => None,
         (Method::Read, other) => panic!("a read fails with {other}"),
         (_, Error::NotSent { .. }) => Some(operation),
-        (_, Error::Unknown { .. }) => None,
+        (_, Error::Unknown { .. }) => {
+            let read = Blob::from([SETTLE, &operation[..]].concat());
+            let answer = client.read_ordered(read.clone()).await;
+            assert!(answer.is_err() || answer.is_ok_and(|answer| answer.result == read));
+            None
+        }
         (_, other) => panic!("a write fails with {other}"),
     }
 }
 
 /// Starts a task and its replicas, which answer while the returned switch is on.
-fn start() -> (watch::Sender<bool>, Executed, Client) {
+fn start() -> (watch::Sender<bool>, Rc<RefCell<Replicas>>, Client) {
     let connections = connections();
     connections.peers.for_each(PeerConnection::set_connected);
     let peers = connections.peers.all();
@@ -154,16 +173,16 @@ fn start() -> (watch::Sender<bool>, Executed, Client) {
     task.spawn(Channels { commands: command_receiver, data: data_receiver, frames });
 
     let is_up = watch::Sender::new(true);
-    let executed = Executed::default();
-    spawn_local(serve(peers, is_up.subscribe(), Rc::clone(&executed), answers));
-    (is_up, executed, client)
+    let replicas = Rc::default();
+    spawn_local(serve(peers, is_up.subscribe(), Rc::clone(&replicas), answers));
+    (is_up, replicas, client)
 }
 
-/// All replicas answer what the primary receives. An outage only delays the messages.
+/// All replicas answer what the primary receives.
 async fn serve(
     peers: Vec<Arc<PeerConnection>>,
     mut is_up: watch::Receiver<bool>,
-    executed: Executed,
+    replicas: Rc<RefCell<Replicas>>,
     answers: mpsc::Sender<ReceivedFrame>,
 ) {
     loop {
@@ -172,7 +191,7 @@ async fn serve(
         sleep(Duration::from_millis(1)).await;
         for piece in pieces {
             let message = wire::decode(piece.bytes(), wire::MAX_BYTES).expect("a whole message");
-            let replies = answers_to(message, &mut executed.borrow_mut());
+            let replies = answers_to(message, &mut replicas.borrow_mut());
             for answer in replies {
                 for peer in &peers {
                     let tls_key = key(20 + peer.to().0 as u8).public();
@@ -184,7 +203,7 @@ async fn serve(
     }
 }
 
-fn answers_to(message: ClientMessage, executed: &mut BTreeMap<Blob, u64>) -> Vec<ToClient> {
+fn answers_to(message: ClientMessage, replicas: &mut Replicas) -> Vec<ToClient> {
     let epoch = Epoch::FIRST;
     match message {
         ClientMessage::Session(nonce) => {
@@ -198,18 +217,28 @@ fn answers_to(message: ClientMessage, executed: &mut BTreeMap<Blob, u64>) -> Vec
             let request = request.body;
             let numbered = request.numbers().zip(request.digests()).zip(request.operations.iter());
             let reply = |((number, digest), operation): ((u64, Digest), &Blob)| {
-                let first = *executed.entry(operation.clone()).or_insert(number);
+                let first = *replicas.numbers.entry(operation.clone()).or_insert(number);
+                let unknown = operation.strip_prefix(SETTLE);
+                let unknown =
+                    unknown.and_then(|unknown| replicas.numbers.get(&Blob::from(unknown)));
+                let outcome = if replicas.are_full {
+                    ReplyOutcome::Refused(SessionRefusal::TooMuchKept { bytes: 1, limit: 1 })
+                } else if first != number {
+                    ReplyOutcome::Executed("executed twice".into())
+                } else if unknown.is_some_and(|unknown| *unknown > request.acknowledged.0) {
+                    ReplyOutcome::Executed("the unknown outcome is not settled".into())
+                } else {
+                    ReplyOutcome::Executed(operation.clone())
+                };
+                let seq = Seq(number);
+                let number = RequestNumber(number);
                 ToClient::Reply(Reply {
                     client: ClientId(0),
-                    number: RequestNumber(number),
+                    number,
                     view: View(0),
-                    seq: Seq(number),
+                    seq,
                     operation: digest,
-                    outcome: ReplyOutcome::Executed(if first == number {
-                        operation.clone()
-                    } else {
-                        "executed twice".into()
-                    }),
+                    outcome,
                 })
             };
             numbered.map(reply).collect()

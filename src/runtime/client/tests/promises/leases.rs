@@ -324,7 +324,7 @@ async fn hold_lock(scene: &Scene, name: &'static str, lock: Rc<Lock>, ttl: Durat
 
     // The key's value may change, and other keys of the queue may come and go.
     add_rivals(scene, name, 1);
-    let disturbance = scene.below(5);
+    let disturbance = scene.below(4);
     let disturb = async {
         sleep(Duration::from_millis(scene.one_of(&[0, 1, 5, 9, 500]))).await;
         if disturbance <= 1 {
@@ -334,13 +334,15 @@ async fn hold_lock(scene: &Scene, name: &'static str, lock: Rc<Lock>, ttl: Durat
             scene.cluster.write_for_other(KvOperation::put(&key, b"without a lease"));
         }
     };
-    let (is_lost, ()) = tokio::join!(scene.hold(lock.lease(), lock.lost(), ttl / 2), disturb);
+    let mut lost = Box::pin(lock.lost());
+    let (is_lost, ()) = tokio::join!(scene.hold(lock.lease(), &mut lost, ttl / 2), disturb);
     if is_lost {
         assert!(!lock.lease().is_held() || !owns_at(scene.revision()), "the lock is not lost");
     } else if !owns_at(scene.revision()) {
         assert!(!scene.is_calm(), "the removal of the key goes unnoticed");
-        scene.call("lost", lock.lost()).await;
+        while scene.call("lost", &mut lost).await.is_none() {}
     }
+    drop(lost);
     assert!(lock.lease().is_held() || !scene.is_mild(), "the lease is lost without a reason");
 
     let guarded = scene.client.txn().when(lock.is_owner()).then(Action::put("plan", "A"));

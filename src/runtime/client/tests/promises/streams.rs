@@ -22,7 +22,7 @@ fn watch_returns_each_change_once_and_in_order() {
 #[test]
 fn each_waiting_change_request_is_reported_once() {
     explore(list_requests, 8, false);
-    explore(watch_requests, 8, false);
+    explore(watch_requests, 20, false);
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn further_lists_and_watches_keep_their_promises() {
     explore(list, 40, true);
     explore(watch_keys, 80, true);
     explore(list_requests, 8, true);
-    explore(watch_requests, 8, true);
+    explore(watch_requests, 20, true);
 }
 
 fn any_keys(scene: &Scene) -> KeyRange {
@@ -205,16 +205,34 @@ async fn watch_requests(scene: &Scene) {
         let edits = vec![raw::Edit::put(key, "proposed")].into();
         scene.cluster.write_for_other(KvOperation::Consent(ConsentOperation::Propose(edits)));
     };
-    propose("joint/c");
+    ["trio/a", "trio/b", "trio/c"].into_iter().for_each(propose);
     let Some(watch) = scene.read("watch", scene.client.watch_change_requests()).await else {
         return;
     };
     let mut reported = BTreeSet::from_iter(scene.one_of(&[None, None, Some(2)]));
     let mut watch = watch.skipping(reported.clone());
 
-    // The watch polls, so it is never quiet.
-    let mut rounds = ["joint/d"].into_iter();
-    loop {
+    // A colleague approves a request between two calls, and that consent lapses later.
+    let approved = 4 + scene.below(3);
+    let approves_at = scene.below(3);
+    let lapses_at = approves_at + 1 + scene.below(4);
+    let mut may_repeat = false;
+    let mut was_quiet = false;
+    for call in 0.. {
+        if call == approves_at {
+            scene.cluster.store().approve_for_colleague(approved);
+            assert!(!waiting().contains(&approved));
+            was_quiet = false;
+        } else if call == lapses_at {
+            scene.cluster.store().revoke_colleague();
+            assert!(waiting().contains(&approved));
+
+            // Unless the watch had time to look, it cannot know that the request has not waited.
+            may_repeat = true;
+            reported.retain(|number| *number != approved || !was_quiet);
+        }
+
+        // The watch polls, so it is never quiet for long.
         let waited_before = waiting();
         let has_news = !waited_before.is_subset(&reported);
         let patience = if has_news { 10 * TIMEOUT } else { QUIET };
@@ -222,18 +240,20 @@ async fn watch_requests(scene: &Scene) {
         match scene.wait("next", next).await {
             End::Returned(Ok(Ok(request))) => {
                 assert!(waited_before.contains(&request.number), "{request:?} does not wait");
-                assert!(request.awaited == ["acme"] && request.edits.len() == 1, "{request:?}");
-                assert!(reported.insert(request.number), "{request:?} is reported twice");
+                assert!(request.awaited[0] == "acme" && request.edits.len() == 1, "{request:?}");
+                let is_repeated = !reported.insert(request.number);
+                let has_lapsed = request.number == approved && std::mem::take(&mut may_repeat);
+                assert!(!is_repeated || has_lapsed, "{request:?} is reported twice");
             }
-            End::Returned(Ok(Err(error))) => {
-                scene.check_final_error(&error);
-            }
+            End::Returned(Ok(Err(error))) => scene.check_final_error(&error),
             End::HungUp => {}
             End::Returned(Err(_)) | End::Waiting => {
                 assert!(waiting().is_subset(&reported), "only {reported:?} are reported");
-                let Some(key) = rounds.next() else { return };
-                propose(key);
-                scene.cluster.write_for_other(KvOperation::Consent(ConsentOperation::Withdraw(4)));
+                was_quiet = scene.is_calm();
+                if call > lapses_at {
+                    return;
+                }
+                propose("trio/later");
             }
         }
     }

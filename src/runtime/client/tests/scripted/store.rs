@@ -28,6 +28,9 @@ const END_OF_PAGE: &[u8] = b"b";
 const CLIENT: ClientId = ClientId(0);
 const OTHER: ClientId = ClientId(1);
 
+/// A further client of the scripted client's party.
+const COLLEAGUE: ClientId = ClientId(2);
+
 /// All operations are in one batch, so that their results don't depend on how many went before.
 const SEQ: u64 = 1;
 
@@ -85,8 +88,8 @@ fn party(name: &str) -> Name {
     name.parse().expect("a valid name")
 }
 
-fn client_records() -> [ClientRecord; 2] {
-    ["acme", "dune"].map(|name| ClientRecord {
+fn client_records() -> [ClientRecord; 3] {
+    ["acme", "dune", "acme"].map(|name| ClientRecord {
         name: name.into(),
         owner: Owner::Party(party(name)),
         ..ClientRecord::default()
@@ -94,8 +97,13 @@ fn client_records() -> [ClientRecord; 2] {
 }
 
 fn policies() -> Vec<Protection> {
-    let policy = Policy::Consent { needed: 2, parties: vec![party("acme"), party("dune")].into() };
-    vec![Protection { prefix: "joint/".into(), policy, since: 1 }]
+    let of_all = |prefix: &str, parties: &[&str]| {
+        let needed = parties.len() as _;
+        let policy =
+            Policy::Consent { needed, parties: parties.iter().copied().map(party).collect() };
+        Protection { prefix: prefix.into(), policy, since: 1 }
+    };
+    vec![of_all("joint/", &["acme", "dune"]), of_all("trio/", &["acme", "dune", "fern"])]
 }
 
 impl Store {
@@ -186,6 +194,17 @@ impl Store {
 
     pub fn execute_for_other(&mut self, operation: &KvOperation) {
         self.execute(OTHER, operation);
+    }
+
+    pub fn approve_for_colleague(&mut self, request: u64) {
+        self.execute(COLLEAGUE, &KvOperation::Consent(ConsentOperation::Approve(request)));
+    }
+
+    /// Its consents lapse.
+    pub fn revoke_colleague(&mut self) {
+        let mut records = client_records();
+        records[COLLEAGUE.0 as usize].is_revoked = true;
+        self.model.follow(&policies(), &records, SEQ);
     }
 
     /// Executes an operation of the scripted client.
@@ -287,7 +306,7 @@ pub(super) fn answer_outside_store(operation: &[u8]) -> Option<Blob> {
         return Some(wire::encode(&result).into());
     }
     let first = clients::decode_query(operation)?;
-    let all = [CLIENT, OTHER].into_iter().zip(client_records());
+    let all = [CLIENT, OTHER, COLLEAGUE].into_iter().zip(client_records());
     Some(wire::encode(&all.filter(|(id, _)| *id >= first).collect::<List<_>>()).into())
 }
 
