@@ -482,7 +482,10 @@ impl Model {
         }
         assert_eq!(self.client.session.acknowledged(), RequestNumber(self.used()));
         let wrong = self.client.session.take_wrong_answers();
-        assert!(wrong.keys().all(|id| self.client.situation.role(*id).0 == LIAR), "{wrong:?}");
+
+        // In a later epoch, the liar's successor has an ID that is four higher.
+        let liar = self.client.situation.member(LIAR).0 % 4;
+        assert!(wrong.keys().all(|id| id.0 % 4 == liar), "{wrong:?}");
     }
 }
 
