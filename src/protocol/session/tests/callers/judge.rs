@@ -43,7 +43,15 @@ impl Model {
         for (_, message) in self.client.outgoing() {
             match message {
                 ClientMessage::Request(request) => self.check_request(request.body),
-                ClientMessage::Session(nonce) => self.session_query = Some(nonce),
+                ClientMessage::Session(nonce) => {
+                    // A later session would delete the results of this one.
+                    assert_eq!(
+                        self.max_acknowledgement(),
+                        self.used(),
+                        "the session is still needed"
+                    );
+                    self.session_query = Some(nonce);
+                }
                 _ => {}
             }
         }

@@ -25,7 +25,8 @@ pub(super) fn choose_mix(random: &mut Random) -> Vec<Step> {
         (Model::execute, &[2, 25]),
         (Model::reply, &[2, 25]),
         (Model::reply_tentatively, &[0, 5]),
-        (Model::sign_receipts, &[1, 10]),
+        (Model::answer_all_and_idle, &[0, 2]),
+        (Model::sign_receipts, &[0, 1, 10]),
         (Model::answer_read, &[2, 20]),
         (Model::mislead, &[0, 5]),
         (Model::refuse_client, &[0, 0, 1]),
@@ -462,6 +463,23 @@ impl Model {
         self.callers.retain(|_, caller| !caller.is_told);
     }
 
+    fn answer_all(&mut self, random: &mut Random) {
+        self.begin_session(random);
+        for index in self.open_requests() {
+            self.execute_below(index, u64::MAX);
+            self.reply_to(index, &CORRECT[..2]);
+        }
+    }
+
+    /// Only receipts and reads may then be left, and the session becomes idle beside them.
+    fn answer_all_and_idle(&mut self, random: &mut Random) {
+        for _ in 0..4 {
+            self.answer_all(random);
+            self.wait(Span::milliseconds(30));
+        }
+        self.wait(Span::milliseconds(one_of(random, &[0, 1_100, 2_100])));
+    }
+
     /// The correct replicas answer everything, and nobody may be left without an outcome.
     pub(super) fn heal(&mut self, random: &mut Random) {
         for watch in self.watches.drain(..) {
@@ -470,11 +488,7 @@ impl Model {
         let began = self.now();
         while !self.callers.is_empty() {
             assert!(self.now().since(began) < Span::seconds(10), "{:?} never end", self.callers);
-            self.begin_session(random);
-            for index in self.open_requests() {
-                self.execute_below(index, u64::MAX);
-                self.reply_to(index, &CORRECT[..2]);
-            }
+            self.answer_all(random);
             for index in self.awaiting_receipts() {
                 self.sign_receipts_of(index, &CORRECT);
             }

@@ -108,6 +108,26 @@ impl Scene {
         }
     }
 
+    /// Revokes or unlocks. The client may discard the request of a caller that stops waiting, so
+    /// the dropped lease must then be revoked again.
+    async fn release(
+        &self,
+        method: impl Future<Output = Result<(), Error>>,
+    ) -> Option<Result<(), Error>> {
+        let patience = self.one_of(&[Duration::from_millis(1), 10 * TIMEOUT, 10 * TIMEOUT]);
+        let result = self.call("release", timeout(patience, method)).await.and_then(Result::ok);
+        if result.is_none() {
+            sleep(Duration::from_millis(1)).await;
+            let record = self.cluster.record();
+            let revocations = record
+                .sent
+                .iter()
+                .filter(|(_, sent)| matches!(sent, KvOperation::Lease(LeaseOperation::Revoke(_))));
+            assert!(revocations.count() >= 2, "a dropped lease is not revoked");
+        }
+        result
+    }
+
     /// The application has dropped everything, so no lease may be left for long.
     async fn check_that_leases_end(&self, ttl: Duration) {
         self.cluster.note("has dropped its lease");
@@ -196,7 +216,7 @@ async fn hold_lease(scene: &Scene, lease: Rc<Lease>, ttl: Duration) {
         }
         1 => {
             let lease = Rc::into_inner(lease).expect("the story has the only reference");
-            match scene.call("revoke", lease.revoke()).await {
+            match scene.release(lease.revoke()).await {
                 Some(Ok(())) => assert!(!scene.cluster.store().has_lease(id)),
                 Some(Err(error)) => scene.check_error(&error),
                 None => {}
@@ -366,7 +386,7 @@ async fn unlock(scene: &Scene, lock: Lock) {
     let id = LeaseId(lock.lease().id());
     let successor = scene.item_at(&key, scene.revision()).filter(|item| item.created != token);
     let writes = scene.cluster.record().writes.len();
-    match scene.call("unlock", lock.unlock()).await {
+    match scene.release(lock.unlock()).await {
         Some(Ok(())) => {
             let left = scene.item_at(&key, scene.revision());
             assert!(left.as_ref().is_none_or(|item| item.created != token), "the key stays");
