@@ -297,7 +297,10 @@ impl Comparison {
         let mut bench = supervised(&self.tools.quorate);
         bench
             .words(&format!("bench -o json --clients {} --keys {}", case.clients, case.keys()))
-            .words(&format!("--value-bytes {}", case.operation.value_bytes))
+            .words(&format!(
+                "--workload {} --value-bytes {}",
+                case.operation.kind, case.operation.value_bytes
+            ))
             .words(&format!("--warm-up {}ms", self.warm_up.as_millis()))
             .words(&format!("--duration {}ms", duration.as_millis()))
             .env("TMPDIR", &deployment.directory);

@@ -19,10 +19,11 @@ pub enum Section {
     Scaling,
     Regions,
     Rotation,
+    NativeInRegions,
 }
 
 impl Section {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::SmartBft,
         Self::SmartBftDelayed,
         Self::CometBft,
@@ -32,6 +33,7 @@ impl Section {
         Self::Scaling,
         Self::Regions,
         Self::Rotation,
+        Self::NativeInRegions,
     ];
 
     pub fn name(self) -> &'static str {
@@ -45,6 +47,7 @@ impl Section {
             Self::Scaling => "scaling",
             Self::Regions => "regions",
             Self::Rotation => "regions-rotation",
+            Self::NativeInRegions => "regions-native",
         }
     }
 
@@ -59,6 +62,7 @@ impl Section {
             Self::Scaling => "More replicas",
             Self::Regions => "Four regions",
             Self::Rotation => "Four regions, with the primary in each",
+            Self::NativeInRegions => "Four regions, with the native client",
         }
     }
 
@@ -75,13 +79,13 @@ impl Section {
     /// `quorate bench` knows the CPU time of replicas only if it has started them. It cannot start
     /// them behind a delay, or let one fail.
     pub fn has_cpu_times(self) -> bool {
-        !matches!(self, Self::SmartBftDelayed | Self::CometBftFailures)
+        !matches!(self, Self::SmartBftDelayed | Self::CometBftFailures | Self::NativeInRegions)
     }
 
     fn network(self) -> Network {
         match self {
             Self::SmartBftDelayed => Network::Delayed,
-            Self::Regions | Self::Rotation => Network::Regions,
+            Self::Regions | Self::Rotation | Self::NativeInRegions => Network::Regions,
             _ => Network::Loopback,
         }
     }
@@ -128,6 +132,7 @@ impl Section {
                 .concat()
                 .concat(),
             Self::Regions => [gateway(PUT, &DISTANT_WRITERS), gateway(GET, &[1, 64])].concat(),
+            Self::NativeInRegions => native(GET, &[1]),
             Self::Rotation => {
                 let others = (1..REGIONS.len() as u16).map(System::PrimaryIn);
                 let systems = std::iter::once(System::Gateway(REPLICAS)).chain(others);
