@@ -142,6 +142,11 @@ impl Scene {
 
     /// Closes the client while another task waits for a change, and a third wants a new lease.
     async fn close(&self) {
+        let mut further = Vec::new();
+        for _ in 0..self.one_of(&[0, 0, 2]) {
+            further.extend(self.client.grant(TIMEOUT).await);
+        }
+
         // The revocation of a lease that was just dropped may not have left yet, or be on its way.
         if let milliseconds @ 1.. = self.one_of(&[0, 1, 1, 3]) {
             sleep(Duration::from_millis(milliseconds)).await;
@@ -162,6 +167,10 @@ impl Scene {
 
         assert_eq!(self.leases_asked_for(), leases, "a new lease outlives the client");
         self.check_revocations();
+        let is_late = |(sent, operation): &(Instant, KvOperation)| {
+            *sent > began && matches!(operation, KvOperation::Lease(LeaseOperation::Revoke(_)))
+        };
+        assert!(!self.cluster.record().sent.iter().any(is_late), "a revocation waits for another");
         let is_left = leases.iter().any(|id| self.cluster.store().has_lease(*id));
         assert!(!is_left || !self.is_calm(), "closing does not wait for the revocations");
     }

@@ -10,11 +10,12 @@ use quorate_core::name::Name;
 use quorate_core::sync::Mutex;
 use quorate_core::types::{ClientId, Instant, Seq, Span};
 use quorate_core::wire::Blob;
-use quorate_kv::{KvOutcome, KvResult, WatchQuery};
+use quorate_kv::{KvOutcome, KvRefusal, KvResult, WatchQuery};
 use quorate_message::{ActiveEpoch, ClientProfile, Genesis, Parameters};
 use quorate_session::{
-    Done, ReadResponse, ReadSource, ReceiptFailure, ReplicaResponses, WatchProgress,
+    Done, Query, ReadResponse, ReadSource, ReceiptFailure, ReplicaResponses, WatchProgress,
 };
+use quorate_state::Denial;
 use quorate_state::stream::Position;
 use std::cell::Cell;
 use std::sync::{Arc, LazyLock, Weak};
@@ -76,8 +77,8 @@ pub type Answer = Box<dyn FnOnce(Result<Blob, Error>) + Send>;
 pub struct Script {
     commands: mpsc::Receiver<Command>,
     data: mpsc::Receiver<Waiting>,
-    /// Whether a liar and a lagging replica report the revision before the latest, while the fourth
-    /// replica is silent.
+    /// Whether a liar and a lagging replica answer first. They report the revision before the latest,
+    /// and refuse reads at a revision.
     pub has_laggards: bool,
     /// How far each watch has been answered.
     positions: Vec<(Weak<Subscription>, Arc<Mutex<Position>>)>,
@@ -144,9 +145,12 @@ impl Script {
                 let without_receipt = move |result| (done(result), Err(ReceiptFailure::TooLate));
                 (order(operations), answer(reply, without_receipt))
             }
-            Command::Call(Waiting { call: Call::Read(_, query, reply), .. }) => {
+            Command::Call(Waiting { call: Call::Read(kind, query, reply), .. }) => {
                 let how = ReadSource::Quorum { changed: Seq(1) };
-                (Asked::Read(query), answer(reply, |result| ReadResponse { result, how }))
+                let refusal =
+                    (self.has_laggards && kind == Query::Past).then(|| false_refusal(&query));
+                let respond = move |result| ReadResponse { result: refusal.unwrap_or(result), how };
+                (Asked::Read(query), answer(reply, respond))
             }
             Command::Call(Waiting { call: Call::ReadEach(_, query, reply), .. }) => {
                 let responses =
@@ -193,6 +197,12 @@ impl Script {
         };
         (Asked::Events(query), answer(reply, progress))
     }
+}
+
+/// The lagging replica lacks the revision, or a new right.
+fn false_refusal(query: &[u8]) -> Blob {
+    let refusals = [KvRefusal::Future, KvRefusal::Denied(Denial::Unlisted)];
+    KvResult::Refused(refusals[query.len() % 2].clone()).to_bytes().into()
 }
 
 fn with_laggards(result: Blob) -> ReplicaResponses {
