@@ -132,6 +132,22 @@ async fn refusals_of_replaced_replicas_do_not_turn_an_outage_into_a_revocation()
     assert!(matches!(error_at_deadline(1), Error::NotAuthorised(_)));
 }
 
+#[tokio::test]
+async fn write_that_was_sent_stays_unknown_whatever_becomes_of_the_connections() {
+    for refused in 0..=4 {
+        let mut task = connected_task();
+        let why = Disconnection::new(DisconnectCause::Ended, "any reason");
+        let peers = peers_in_states(0, 0, 4);
+        peers.for_each(PeerConnection::set_connected);
+        peers.for_each(|peer| match peer.to().0 < refused {
+            true => peer.set_disconnected(ConnectionState::KeyRefused(why.clone())),
+            false => peer.set_disconnected(ConnectionState::Unreachable(why.clone())),
+        });
+        task.connections.peers = peers;
+        assert!(task.error_of_unknown(None).may_have_taken_effect(), "{refused} refuse the key");
+    }
+}
+
 /// So many connections in each state.
 fn peers_in_states(refused: u16, unreachable: u16, dialing: u16) -> Arc<PeerConnections> {
     let peers = PeerConnections::idle((0..refused + unreachable + dialing).map(ReplicaId));
