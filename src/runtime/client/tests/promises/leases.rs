@@ -99,12 +99,18 @@ impl Scene {
     fn check_revocations(&self) {
         for id in self.leases_asked_for() {
             let record = self.cluster.record();
-            let sent = || record.sent.iter().map(|(_, operation)| operation);
-            let revocation = KvOperation::Lease(LeaseOperation::Revoke(id));
-            assert!(sent().any(|sent| *sent == revocation), "a lease is left to expire");
-            let mut later = sent().skip_while(|sent| **sent != revocation);
-            let renewal = KvOperation::Lease(LeaseOperation::KeepAlive(id));
-            assert!(!later.any(|sent| *sent == renewal), "a revoked lease is renewed");
+            let times_of = |operation| {
+                let sent = record.sent.iter();
+                sent.filter(move |(_, sent)| *sent == KvOperation::Lease(operation))
+                    .map(|(at, _)| *at)
+            };
+            let revoked =
+                times_of(LeaseOperation::Revoke(id)).next().expect("a lease is left to expire");
+
+            // A renewal that was begun just before the revocation may leave in the same moment.
+            let is_renewed =
+                times_of(LeaseOperation::KeepAlive(id)).any(|renewed| renewed > revoked);
+            assert!(!is_renewed, "a revoked lease is renewed");
         }
     }
 
