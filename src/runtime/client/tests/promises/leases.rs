@@ -150,7 +150,7 @@ impl Scene {
     async fn close(&self) {
         let mut further = Vec::new();
         for _ in 0..self.one_of(&[0, 0, 2]) {
-            further.extend(self.client.grant(TIMEOUT).await);
+            further.extend(self.client.grant(Duration::from_secs(3)).await);
         }
 
         // The revocation of a lease that was just dropped may not have left yet, or be on its way.
