@@ -19,6 +19,7 @@ pub(super) fn choose_mix(random: &mut Random) -> Vec<Step> {
         (Model::read, &[0, 8, 20]),
         (Model::fill_the_queue, if random.below(30) == 0 { &[2] } else { &[0] }),
         (Model::abandon, &[0, 2, 6]),
+        (Model::abandon_ordered_read, &[0, 2]),
         (Model::discard, &[0, 4]),
         (Model::call_something_else, &[0, 4]),
         (Model::begin_session, &[1, 15]),
@@ -146,6 +147,18 @@ impl Model {
         };
         if let Some(ticket) = random.pick(&tickets) {
             self.give_up(*ticket);
+        }
+    }
+
+    /// Independent steps rarely hit the time in which a read is signed and has no result yet.
+    fn abandon_ordered_read(&mut self, random: &mut Random) {
+        self.read(random);
+        self.answer_read(random);
+        self.begin_session(random);
+        let is_ordered =
+            |caller: &Caller| matches!(caller.kind, Kind::Read(_)) && caller.signed.is_some();
+        if let Some((&ticket, _)) = self.callers.iter().find(|(_, caller)| is_ordered(caller)) {
+            self.give_up(ticket);
         }
     }
 
