@@ -282,7 +282,7 @@ class Story:
         self.parties[old.name] = old
         self.remove_party(old.name)
         guide.follow("Add the new party's clients")
-        self.back_up(new)
+        self.back_up(new, {"--require-from 1": ""})
         self.monitor(new)
         return guide, new
 
