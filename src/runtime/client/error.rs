@@ -216,6 +216,9 @@ impl Error {
             Error::Unknown { declined: Some(state::SessionRefusal::Expired), .. } => {
                 Error::ReadFailure(ReadFailure::Declined(state::SessionRefusal::Expired))
             }
+            Error::Unknown {
+                declined: Some(refusal @ state::SessionRefusal::Unlisted), ..
+            } => Error::NotAuthorised(refusal.to_string()),
             Error::Unknown { missing, .. } | Error::NotSent { missing } => {
                 Error::NoQuorum { missing }
             }
@@ -294,6 +297,13 @@ mod tests {
         assert!(unknown.may_have_taken_effect());
         assert!(!unknown.of_read().may_have_taken_effect());
         assert!(!Error::NotSent { missing: missing() }.may_have_taken_effect());
+    }
+
+    #[test]
+    fn ordered_read_of_a_revoked_client_is_no_outage() {
+        let declined = Some(state::SessionRefusal::Unlisted);
+        let unknown = Error::Unknown { declined, missing: DisconnectedReplicas::default() };
+        assert!(matches!(unknown.of_read(), Error::NotAuthorised(_)));
     }
 
     #[test]
