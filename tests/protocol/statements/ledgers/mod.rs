@@ -5,6 +5,7 @@
 //! `QUORATE_SEEDS=0..2000` runs more histories.
 
 mod copies;
+mod follower;
 mod history;
 
 use copies::{Extent, Ledger};
@@ -418,15 +419,19 @@ fn audit_once(
     Saved { seq, path, contents }
 }
 
+fn seeds(usual: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let Ok(seeds) = std::env::var("QUORATE_SEEDS") else { return usual };
+    let (first, end) = seeds.split_once("..").expect("QUORATE_SEEDS is a range");
+    first.parse().expect("a number")..end.parse().expect("a number")
+}
+
 #[test]
 fn audit_proves_exactly_the_true_claims_that_its_ledgers_show() {
     use Finding::*;
 
-    let seeds = std::env::var("QUORATE_SEEDS").unwrap_or("0..50".into());
-    let (first, end) = seeds.split_once("..").expect("QUORATE_SEEDS is a range");
     let mut findings = BTreeSet::new();
     let mut causes = BTreeSet::new();
-    for seed in first.parse().expect("a number")..end.parse().expect("a number") {
+    for seed in seeds(0..50) {
         println!("seed {seed}");
         let random = &mut Random::new(seed);
         let history = History::draw(random);

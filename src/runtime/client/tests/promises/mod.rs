@@ -13,6 +13,8 @@
 //! | `leases` | leases, locks, elections, and closing the client |
 //! | `typed` | the client of another service |
 //!
+//! A `Ledger` needs signed histories, so its model is in `tests/protocol/statements/ledgers`.
+//!
 //! `QUORATE_SEEDS=7..8` replays a story with its plans, and a wider range searches further. Only the
 //! IDs of the leases, and the choices of `tokio::select!`, differ from run to run.
 

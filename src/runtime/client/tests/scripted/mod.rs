@@ -17,7 +17,7 @@ mod store;
 
 pub use cluster::{Cluster, Execution, Record, TIMEOUT, block_on};
 pub use faults::{Fate, Fault, Plan};
-pub use script::{Answer, Asked, EPOCH, Script};
+pub use script::{Answer, Asked, EPOCH, LedgerQuestion, Script};
 pub use store::{COMPACTED, Content, HELD_SINCE, KEYS, LATEST, Store, writes_of_others};
 
 use quorate_core::random::Random;

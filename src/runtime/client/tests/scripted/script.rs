@@ -8,10 +8,12 @@ use crate::{Client, Error};
 use quorate_core::crypto::SecretKey;
 use quorate_core::name::Name;
 use quorate_core::sync::Mutex;
-use quorate_core::types::{ClientId, Instant, Seq, Span};
+use quorate_core::types::{ClientId, Instant, ReplicaId, Seq, Span};
 use quorate_core::wire::Blob;
 use quorate_kv::{KvOutcome, KvRefusal, KvResult, WatchQuery};
-use quorate_message::{ActiveEpoch, ClientProfile, Genesis, Parameters};
+use quorate_message::{
+    ActiveEpoch, ClientProfile, Genesis, LedgerQuery, LedgerResponse, Parameters,
+};
 use quorate_session::{
     Done, Query, ReadResponse, ReadSource, ReceiptFailure, ReplicaResponses, WatchProgress,
 };
@@ -20,7 +22,7 @@ use quorate_state::stream::Position;
 use std::cell::Cell;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// The epoch of the scripted cluster.
 pub static EPOCH: LazyLock<Arc<ActiveEpoch>> = LazyLock::new(|| {
@@ -73,6 +75,9 @@ pub enum Asked {
 /// Takes the answer to what was [`Asked`].
 pub type Answer = Box<dyn FnOnce(Result<Blob, Error>) + Send>;
 
+/// A query of a ledger for one replica, and the way back.
+pub type LedgerQuestion = (ReplicaId, LedgerQuery, oneshot::Sender<LedgerResponse>);
+
 /// The test's end of a scripted client.
 pub struct Script {
     commands: mpsc::Receiver<Command>,
@@ -80,6 +85,8 @@ pub struct Script {
     /// Whether a liar and a lagging replica answer first. They report the revision before the latest,
     /// and refuse reads at a revision.
     pub has_laggards: bool,
+    /// Where the queries of a ledger go.
+    pub ledger: Option<mpsc::UnboundedSender<LedgerQuestion>>,
     /// How far each watch has been answered.
     positions: Vec<(Weak<Subscription>, Arc<Mutex<Position>>)>,
 }
@@ -87,6 +94,11 @@ pub struct Script {
 impl Script {
     /// Creates client 0 of a cluster. Its requests wait for the test, whatever its timeout is.
     pub fn with_client() -> (Script, Client) {
+        Script::with_client_in(Arc::clone(&EPOCH))
+    }
+
+    /// Like [`Script::with_client`], for another cluster.
+    pub fn with_client_in(epoch: Arc<ActiveEpoch>) -> (Script, Client) {
         CLOCK.set(Some((tokio::time::Instant::now(), Duration::ZERO)));
         let (commands, command_receiver) = mpsc::channel(1);
         let (data, data_receiver) = mpsc::channel(1);
@@ -98,7 +110,7 @@ impl Script {
             uptime: || Instant(elapsed().0),
             timeout: TIMEOUT,
             service: None,
-            epoch: Arc::new(Mutex::new(Arc::clone(&EPOCH))),
+            epoch: Arc::new(Mutex::new(epoch)),
             wrong_answers: Arc::default(),
             writers: Arc::default(),
             leases: Arc::default(),
@@ -112,6 +124,7 @@ impl Script {
                 commands: command_receiver,
                 data: data_receiver,
                 has_laggards: false,
+                ledger: None,
                 positions: Vec::new(),
             },
             client,
@@ -128,7 +141,11 @@ impl Script {
             };
             match command {
                 Command::EpochProofs(reply) => drop(reply.send(Vec::new())),
-                Command::AwaitLateAnswers(_) => {}
+                Command::Ledger(to, query, reply) => {
+                    let ledger = self.ledger.as_ref().expect("the test expects a ledger");
+                    drop(ledger.send((to, query, reply)));
+                }
+                Command::AwaitLateAnswers(_) | Command::ReportForgery(_) => {}
                 Command::Close(_) => return None,
                 command => break command,
             }
@@ -138,6 +155,9 @@ impl Script {
         Some(match command {
             Command::Call(Waiting { call: Call::Submit(operations, reply), .. }) => {
                 (order(operations), answer(reply, done))
+            }
+            Command::Call(Waiting { call: Call::OrderRead(read, reply), .. }) => {
+                (order(vec![read]), answer(reply, done))
             }
             Command::Call(Waiting {
                 call: Call::SubmitWithReceipts(operations, reply), ..
