@@ -44,7 +44,7 @@
 //! end. Abandoning the ticket lets the session acknowledge past it. Once
 //! [`Session::acknowledged`] has passed the number and a later request was executed, the
 //! abandoned operation was executed before that request or never will be. To find out which,
-//! submit a read. The session holds it back until it can acknowledge that number.
+//! submit a read with [`Session::submit_settling`], which waits until it can acknowledge that number.
 //!
 //! # Refused operations
 //!

@@ -7,7 +7,7 @@
 
 use super::outcome::{SubmitError, Ticket};
 use super::pacing::{MAX_BUNDLES, Pacing, USUAL_BUNDLES};
-use quorate_core::types::{Instant, Span};
+use quorate_core::types::{Instant, RequestNumber, Span};
 use quorate_core::wire::Blob;
 use quorate_message::Parameters;
 use quorate_message::batch::Lane;
@@ -23,13 +23,10 @@ pub const MAX_WAITING_BYTES: u64 = 16 << 20;
 /// Waiting for more bytes would only leave the replicas idle.
 const ENOUGH_BYTES: u64 = 512 << 10;
 
-/// How far the deadlines in a bundle may be from that of its first caller. Once one of them has
-/// passed, the session signs nothing new until the bundle ends, not even a lease renewal.
-const MAX_SPREAD: Span = Span::seconds(1);
-
 /// The operations of one caller.
 pub(super) struct Submission {
     pub(super) ticket: Ticket,
+    pub(super) sharing: Sharing,
     pub(super) operations: Vec<Blob>,
     pub(super) wants_receipts: bool,
     pub(super) submitted: Instant,
@@ -37,6 +34,16 @@ pub(super) struct Submission {
 }
 
 impl Submission {
+    pub(super) fn alone(
+        ticket: Ticket,
+        operations: Vec<Blob>,
+        submitted: Instant,
+        deadline: Instant,
+    ) -> Submission {
+        let sharing = Sharing::Alone;
+        Submission { ticket, sharing, operations, wants_receipts: false, submitted, deadline }
+    }
+
     fn count(&self) -> u64 {
         self.operations.len() as u64
     }
@@ -53,17 +60,20 @@ pub(super) enum Sharing {
     /// With others of the same lane. The lanes never share a request, because the primary may hold
     /// back a rate-limited client's data, and a lease renewal would be delayed with it (SC-4).
     InLane(Lane),
+    /// Alone, and only once this number can be acknowledged. Such submissions have their own part of
+    /// the queue, so that they hold up nobody else.
+    After(RequestNumber),
 }
 
 impl Sharing {
-    const ALL: [Sharing; 3] =
-        [Sharing::Alone, Sharing::InLane(Lane::Control), Sharing::InLane(Lane::Data)];
+    const PARTS: usize = 4;
 
     fn index(self) -> usize {
         match self {
             Sharing::Alone => 0,
             Sharing::InLane(Lane::Control) => 1,
             Sharing::InLane(Lane::Data) => 2,
+            Sharing::After(_) => 3,
         }
     }
 }
@@ -71,7 +81,7 @@ impl Sharing {
 /// The queue has one part for each way of [`Sharing`].
 #[derive(Default)]
 pub(super) struct Queue {
-    parts: [Part; Sharing::ALL.len()],
+    parts: [Part; Sharing::PARTS],
     /// When we last looked for a bundle that is due.
     checked_at: Instant,
 }
@@ -107,8 +117,8 @@ impl Queue {
         Ok(())
     }
 
-    pub(super) fn push(&mut self, sharing: Sharing, submission: Submission) {
-        let part = &mut self.parts[sharing.index()];
+    pub(super) fn push(&mut self, submission: Submission) {
+        let part = &mut self.parts[submission.sharing.index()];
         part.pacing.on_caller(submission.submitted);
         part.operations += submission.count();
         part.bytes += bytes(&submission.operations);
@@ -141,18 +151,21 @@ impl Queue {
     pub(super) fn take_bundle(
         &mut self,
         now: Instant,
+        acknowledged: RequestNumber,
         room: u64,
         parameters: &Parameters,
-    ) -> Option<(Sharing, Vec<Submission>)> {
+    ) -> Option<Vec<Submission>> {
         self.checked_at = now;
-        let due = Sharing::ALL.into_iter().filter_map(|sharing| {
-            let part = &self.parts[sharing.index()];
-            let since = part.waiting.front()?.submitted;
-            (sharing == Sharing::Alone || part.is_due(now, parameters)).then_some((since, sharing))
+        let due = self.parts.iter().filter_map(|part| {
+            part.waiting.front().filter(|first| match first.sharing {
+                Sharing::Alone => true,
+                Sharing::InLane(_) => part.is_due(now, parameters),
+                Sharing::After(number) => number <= acknowledged,
+            })
         });
-        let (_, sharing) = due.min_by_key(|(since, _)| *since)?;
+        let sharing = due.min_by_key(|first| first.submitted)?.sharing;
         let part = &mut self.parts[sharing.index()];
-        let max_callers = if sharing == Sharing::Alone { 1 } else { usize::MAX };
+        let max_callers = if matches!(sharing, Sharing::InLane(_)) { usize::MAX } else { 1 };
         let callers = part.callers_of_bundle(max_callers, room, parameters)?;
 
         let bundle = Vec::from_iter(part.waiting.drain(..callers));
@@ -163,7 +176,7 @@ impl Queue {
         part.deadline = part.first_deadline();
         part.in_progress += 1;
         part.pacing.on_sent(now);
-        Some((sharing, bundle))
+        Some(bundle)
     }
 
     /// Notes that a bundle was executed or given up.
@@ -190,7 +203,7 @@ impl Queue {
     /// When the next bundle becomes due. A bundle that was due at the last check is waiting for a
     /// session or for another request to end, and so needs no timer.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        let [_, lanes @ ..] = &self.parts;
+        let [_, lanes @ .., _] = &self.parts;
         let busy = lanes.iter().filter(|lane| !lane.waiting.is_empty());
         busy.map(|lane| lane.pacing.due(lane.in_progress))
             .filter(|due| *due > self.checked_at)
@@ -229,8 +242,7 @@ impl Part {
             size += bytes(&submission.operations);
             let is_too_large =
                 count > parameters.bundle_operations || size > parameters.bundle_bytes;
-            let spread = Span(submission.deadline.0.abs_diff(self.waiting[0].deadline.0));
-            if (is_too_large || spread > MAX_SPREAD) && callers > 0 {
+            if is_too_large && callers > 0 {
                 break;
             }
             if count > room {

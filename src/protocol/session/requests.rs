@@ -145,7 +145,7 @@ pub(super) struct Requests {
     /// The highest number assigned to an operation.
     used: RequestNumber,
     /// The end of the last bundle with a caller that has given up after an unknown outcome.
-    unsettled: RequestNumber,
+    pub(super) unsettled: RequestNumber,
     bundles: BTreeMap<RequestNumber, Bundle>,
     open: BTreeMap<RequestNumber, Operation>,
     /// Bundles refused for lack of room. They are signed again with a newer acknowledgement.
@@ -362,33 +362,23 @@ impl Requests {
     pub(super) fn send_queued(&mut self, now: Instant, primary: ReplicaId, out: &mut Output) {
         self.make_room();
         let acknowledged = self.acknowledged();
-
-        // A caller settles an unknown outcome with an ordered read, which must acknowledge it. But
-        // its bundle may still be open for other callers, so we sign nothing new until that ends.
-        let end =
-            if acknowledged < self.unsettled { self.used } else { self.window_above(acknowledged) };
+        let end = self.window_above(acknowledged);
         let open = self.bundles.values_mut().map(|bundle| &mut bundle.sent);
         self.delivery.follow_primary(now, primary, open, out);
 
         // Replicas would reject a request that ends beyond the window.
         while let room = end.0.saturating_sub(self.used.0)
-            && let Some((sharing, submissions)) =
-                self.queue.take_bundle(now, room, &self.config.parameters)
+            && let Some(submissions) =
+                self.queue.take_bundle(now, acknowledged, room, &self.config.parameters)
         {
-            self.send(now, sharing, submissions, out);
+            self.send(now, submissions, out);
         }
         self.resend_without_room(now, acknowledged, out);
     }
 
     /// Gives the next numbers to the operations of a bundle, and sends them.
-    fn send(
-        &mut self,
-        now: Instant,
-        sharing: Sharing,
-        submissions: Vec<Submission>,
-        out: &mut Output,
-    ) {
-        let wants_receipts = submissions[0].wants_receipts;
+    fn send(&mut self, now: Instant, submissions: Vec<Submission>, out: &mut Output) {
+        let Submission { sharing, wants_receipts, .. } = submissions[0];
         let callers = Vec::from_iter(submissions.iter().map(|submission| Caller {
             ticket: Some(submission.ticket),
             operations: submission.operations.len(),

@@ -213,9 +213,37 @@ impl<S: Scheme> Session<S> {
         deadline: Instant,
     ) -> Result<Ticket, SubmitError> {
         let sharing = Sharing::InLane(Lane::of(&operations));
+        self.enqueue(now, sharing, operations, deadline)
+    }
+
+    /// Like [`Session::submit_shared`], for a read that settles the unknown outcomes of all tickets
+    /// that were abandoned before this call.
+    ///
+    /// The read's request has to acknowledge their numbers. If one of their bundles is still open
+    /// for another caller, or follows an open one, the read therefore waits for that bundle to end.
+    pub fn submit_settling(
+        &mut self,
+        now: Instant,
+        read: Blob,
+        deadline: Instant,
+    ) -> Result<Ticket, SubmitError> {
+        let unsettled = self.requests.unsettled;
+        if unsettled <= self.requests.acknowledged() {
+            return self.submit_shared(now, vec![read], deadline);
+        }
+        self.enqueue(now, Sharing::After(unsettled), vec![read], deadline)
+    }
+
+    fn enqueue(
+        &mut self,
+        now: Instant,
+        sharing: Sharing,
+        operations: Vec<Blob>,
+        deadline: Instant,
+    ) -> Result<Ticket, SubmitError> {
         let submission = self.admit(now, operations, deadline)?;
         let ticket = submission.ticket;
-        self.requests.queue.push(sharing, submission);
+        self.requests.queue.push(Submission { sharing, ..submission });
         Ok(ticket)
     }
 
@@ -224,7 +252,9 @@ impl<S: Scheme> Session<S> {
     /// [`Session::submit_shared`] still accepts those that you have taken. They would otherwise need
     /// a queue of their own, in which a lease renewal could get stuck behind data (SC-4).
     pub fn has_room(&self, lane: Lane) -> bool {
-        self.requests.queue.check_room(Sharing::InLane(lane)).is_ok()
+        // A call for either lane may turn out to be a read that has to wait.
+        let parts = [Sharing::InLane(lane), Sharing::After(self.requests.unsettled)];
+        parts.into_iter().all(|sharing| self.requests.queue.check_room(sharing).is_ok())
     }
 
     /// Sends the queued operations that need not wait any longer.
@@ -281,12 +311,12 @@ impl<S: Scheme> Session<S> {
         self.check_outcomes_taken()?;
         self.submissions += 1;
         let ticket = Ticket::Submitted(self.submissions);
-        Ok(Submission { ticket, operations, wants_receipts: false, submitted: now, deadline })
+        Ok(Submission::alone(ticket, operations, now, deadline))
     }
 
     fn send_alone(&mut self, now: Instant, submission: Submission) -> Ticket {
         let ticket = submission.ticket;
-        self.requests.queue.push(Sharing::Alone, submission);
+        self.requests.queue.push(submission);
         self.advance(now);
         ticket
     }
@@ -728,14 +758,13 @@ impl<S: Scheme> Session<S> {
             self.requests.release(first);
         }
         for read in self.reads.take_to_order() {
-            let submission = Submission {
-                ticket: read.ticket,
-                operations: vec![read.operation],
-                wants_receipts: false,
-                submitted: now,
-                deadline: read.deadline,
-            };
-            self.requests.queue.push(Sharing::Alone, submission);
+            let operations = vec![read.operation];
+            self.requests.queue.push(Submission::alone(
+                read.ticket,
+                operations,
+                now,
+                read.deadline,
+            ));
         }
         self.requests.expire_queued(now, &mut self.out);
         if self.requests.needs_session(now) || self.renewal_due().is_some_and(|due| due <= now) {

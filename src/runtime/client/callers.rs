@@ -16,6 +16,7 @@ pub(super) type Receipts = Result<Vec<Receipt>, ReceiptFailure>;
 pub(super) enum Call {
     Submit(Vec<Blob>, ReplyTo<Vec<Done>>),
     SubmitWithReceipts(Vec<Blob>, ReplyTo<(Vec<Done>, Receipts)>),
+    OrderRead(Blob, ReplyTo<Vec<Done>>),
     Read(Query, Blob, ReplyTo<ReadResponse>),
     ReadEach(Query, Blob, ReplyTo<ReplicaResponses>),
 }
@@ -27,7 +28,7 @@ impl Call {
 
     pub(super) fn fail(self, error: Error) {
         match self {
-            Call::Submit(_, reply) => drop(reply.send(Err(error))),
+            Call::Submit(_, reply) | Call::OrderRead(_, reply) => drop(reply.send(Err(error))),
             Call::SubmitWithReceipts(_, reply) => drop(reply.send(Err(error))),
             Call::Read(.., reply) => drop(reply.send(Err(error))),
             Call::ReadEach(.., reply) => drop(reply.send(Err(error))),

@@ -121,6 +121,17 @@ impl Client {
         .await
     }
 
+    async fn call_in<T>(
+        &self,
+        lane: Lane,
+        call: impl FnOnce(ReplyTo<T>) -> Call,
+    ) -> Result<T, Error> {
+        if lane == Lane::Control {
+            return self.call(call).await;
+        }
+        self.send(&self.data, |deadline, reply| Waiting { call: call(reply), deadline }).await
+    }
+
     async fn send<M, T>(
         &self,
         channel: &mpsc::Sender<M>,
@@ -148,11 +159,7 @@ impl Client {
     /// has no room to store all their results, it may execute only the first ones and refuse the
     /// rest for now (CL-7).
     pub async fn submit(&self, operations: Vec<Blob>) -> Result<Vec<Done>, Error> {
-        if Lane::of(&operations) == Lane::Control {
-            return self.call(|reply| Call::Submit(operations, reply)).await;
-        }
-        let waiting = |deadline, reply| Waiting { call: Call::Submit(operations, reply), deadline };
-        self.send(&self.data, waiting).await
+        self.call_in(Lane::of(&operations), |reply| Call::Submit(operations, reply)).await
     }
 
     /// Executes one operation.
@@ -194,8 +201,14 @@ impl Client {
     /// The operation must not write: a timeout is reported as [`Error::NoQuorum`], not as an
     /// unknown outcome. For writes, use [`Client::submit_one`].
     pub async fn read_ordered(&self, operation: Blob) -> Result<ReadResponse, Error> {
-        let Done { seq, result } = self.submit_one(operation).await.map_err(Error::of_read)?;
+        let Done { seq, result } = self.order_read(operation).await?;
         Ok(ReadResponse { result, how: ReadSource::Ordered { seq } })
+    }
+
+    pub(crate) async fn order_read(&self, operation: Blob) -> Result<Done, Error> {
+        let lane = Lane::of(std::slice::from_ref(&operation));
+        let done = self.call_in(lane, |reply| Call::OrderRead(operation, reply)).await;
+        done.map_err(Error::of_read)?.pop().ok_or(Error::Unreadable)
     }
 
     /// Reads data that never changes, such as that of an earlier revision (RD-9).

@@ -76,12 +76,15 @@ impl KeyValueClient {
     /// Reads a key by sending the read through consensus like a write. That is slower, but it
     /// [settles the unknown outcome](crate#unknown-outcomes) of this client's earlier writes.
     pub async fn get_ordered(&self, key: impl AsRef<[u8]>) -> Result<Found, Error> {
-        let (at, outcome) = self.execute(KvOperation::get(key.as_ref())).await?;
+        let get = KvOperation::get(key.as_ref());
+        get.check().map_err(Error::Refused)?;
+        let (at, outcome) =
+            self.decode_done(&self.client.order_read(get.to_bytes().into()).await?)?;
         self.found_in(RangePage::of(outcome)?, at.revision).await
     }
 
-    /// Like [`KeyValueClient::get_ordered`], with a receipt that proves the key's value or its
-    /// absence to others.
+    /// Reads a key through consensus, with a receipt that proves the key's value or its absence to
+    /// others.
     pub async fn get_with_receipt(&self, key: impl AsRef<[u8]>) -> Result<Receipted<Found>, Error> {
         let RawReceipted { result, receipt } =
             self.execute_with_receipt(KvOperation::get(key.as_ref())).await?;

@@ -246,7 +246,10 @@ impl KeyValueClient {
         self.execute(KvOperation::Revision).await.map(|(at, _)| at.revision)
     }
 
-    fn decode_done(&self, Done { seq, result }: &Done) -> Result<(Executed, KvOutcome), Error> {
+    pub(super) fn decode_done(
+        &self,
+        Done { seq, result }: &Done,
+    ) -> Result<(Executed, KvOutcome), Error> {
         let (revision, mut outcome) = decode(result)?;
         if let KvOutcome::History(page) = &mut outcome {
             // The replicas compute `is_cluster_restored` from their stored data. But whoever

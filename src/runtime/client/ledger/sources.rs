@@ -194,12 +194,7 @@ impl LedgerReplicas {
     /// Sends a request without any effect through consensus, and returns its sequence number. No
     /// write that was acknowledged before this call has a higher sequence number.
     pub(super) async fn present(&self) -> Result<Seq, LedgerError> {
-        Ok(self
-            .client
-            .submit_one(clients::query(ClientId(u32::MAX)))
-            .await
-            .map_err(Error::of_read)?
-            .seq)
+        Ok(self.client.order_read(clients::query(ClientId(u32::MAX))).await?.seq)
     }
 
     /// Fails if nothing has arrived for the client's timeout.

@@ -43,6 +43,9 @@ impl ClientTask {
             Call::Submit(operations, _) => {
                 self.session.submit_shared(now, operations.clone(), waiting.deadline)
             }
+            Call::OrderRead(read, _) => {
+                self.session.submit_settling(now, read.clone(), waiting.deadline)
+            }
             Call::SubmitWithReceipts(operations, _) => {
                 self.session.submit_with_receipts(now, operations.clone(), waiting.deadline)
             }
@@ -68,7 +71,7 @@ impl ClientTask {
     /// Drops the unsent writes that nobody waits for, and that nobody expects to take effect.
     pub(super) fn discard_unwanted(&mut self, now: Instant) {
         let calls = &mut self.calls.in_progress;
-        let has_gone = |ticket| matches!(calls.get(&ticket), Some(Call::Submit(_, reply)) if reply.is_closed());
+        let has_gone = |ticket| matches!(calls.get(&ticket), Some(Call::Submit(_, reply) | Call::OrderRead(_, reply)) if reply.is_closed());
         for ticket in self.session.discard_unsent(now, has_gone) {
             calls.remove(&ticket);
         }
@@ -85,7 +88,9 @@ impl ClientTask {
         }
         let Some(call) = self.calls.in_progress.remove(&ticket) else { return };
         match (outcome, call) {
-            (TicketOutcome::Done(done), Call::Submit(_, reply)) => drop(reply.send(Ok(done))),
+            (TicketOutcome::Done(done), Call::Submit(_, reply) | Call::OrderRead(_, reply)) => {
+                drop(reply.send(Ok(done)))
+            }
             (TicketOutcome::Receipted { done, receipts }, Call::SubmitWithReceipts(_, reply)) => {
                 drop(reply.send(Ok((done, receipts))))
             }

@@ -5,7 +5,7 @@
 //! 3. An operation gets one number. It gets none if its caller was told so, or has left the queue.
 //! 4. The queue keeps its order, and holds an operation back only briefly.
 //! 5. The session acknowledges all numbers that nobody needs any more, and no others.
-//! 6. Once a caller has given up on an unknown outcome, the next new request acknowledges it.
+//! 6. A settling read acknowledges the unknown outcomes before it, and nobody else waits for that.
 
 use super::*;
 use crate::pacing::{MAX_BUNDLES, USUAL_BUNDLES};
@@ -28,8 +28,13 @@ impl Model {
         for (ticket, caller) in &self.callers {
             assert!(!self.is_outcome_due(caller), "{ticket:?} has no outcome: {caller:?}");
         }
-        self.check_acknowledgement(self.client.session.acknowledged());
+        let acknowledged = self.client.session.acknowledged();
+        self.check_acknowledgement(acknowledged);
         self.check_room();
+        let now = self.now();
+        for caller in self.callers.values_mut().filter(|caller| caller.settles <= acknowledged.0) {
+            caller.settled_at.get_or_insert(now);
+        }
         let is_free = self.may_send();
         self.free_since = is_free.then(|| self.free_since.unwrap_or(self.now()));
         self.check_that_the_queue_moves();
@@ -259,7 +264,6 @@ impl Model {
     fn check_new_request(&mut self, request: Request) {
         let mut number = self.used() + 1;
         assert_eq!(request.first.0, number, "{request:?} skips numbers");
-        assert!(request.acknowledged.0 >= self.unsettled, "{request:?} settles no unknown outcome");
         let mut tickets =
             Vec::from_iter(request.operations.iter().map(|bytes| self.tickets[bytes]));
         tickets.dedup();
@@ -269,6 +273,7 @@ impl Model {
         for ticket in &tickets {
             self.check_turn(*ticket, tickets[0]);
             let caller = self.callers.get_mut(ticket).expect("it has its turn");
+            assert!(request.acknowledged.0 >= caller.settles, "{caller:?} settles too little");
             caller.signed = Some((self.requests.len(), number));
             number += caller.operations.len() as u64;
             operations.extend(caller.operations.clone());
@@ -302,6 +307,11 @@ impl Model {
             is_declined: false,
             has_expired: false,
         });
+        if kind == Kind::Settling {
+            self.reach("settling read has waited");
+        } else if self.queued().any(|(_, caller)| caller.kind == Kind::Settling) {
+            self.reach("settling read is overtaken");
+        }
         self.session_query = None;
         self.active_at.insert(kind, self.now());
         let in_progress = self.in_progress(kind);
@@ -316,8 +326,6 @@ impl Model {
         let Some(caller) = self.callers.get(&ticket) else { panic!("{ticket:?} has ended") };
         assert!(caller.signed.is_none(), "{caller:?} gets a second number");
         assert!(caller.deadline > self.now(), "{caller:?} is signed after its deadline");
-        let spread = Span(caller.deadline.0.abs_diff(self.callers[&first].deadline.0));
-        assert!(spread <= Span::seconds(1), "{caller:?} could hold up all others for {spread}");
         for (other, waiting) in self.queued() {
             let is_ahead = waiting.kind == caller.kind && *other < ticket;
             let is_older = waiting.began < self.callers[&first].began;
@@ -334,6 +342,9 @@ impl Model {
     /// When a queued caller has surely waited long enough for others. An overloaded lane promises
     /// nothing.
     fn is_due_since(&self, caller: &Caller) -> Option<Instant> {
+        if caller.kind == Kind::Settling {
+            return caller.settled_at;
+        }
         if !matches!(caller.kind, Kind::Shared(_)) {
             return Some(caller.began);
         }
@@ -348,7 +359,6 @@ impl Model {
         let wanted: usize = unsigned.map(|caller| caller.operations.len()).sum();
         let RequestNumber(acknowledged) = self.client.session.acknowledged();
         self.session_query.is_none()
-            && acknowledged >= self.unsettled
             && self.used() + BUNDLE.min(wanted as u64) <= acknowledged + self.window
     }
 

@@ -41,6 +41,8 @@ const CASES: &[&str] = &[
     "separate answers",
     "read fails",
     "ordered read is abandoned",
+    "settling read has waited",
+    "settling read is overtaken",
     "caller is discarded",
     "queue is full",
     "request is signed again",
@@ -51,6 +53,8 @@ const CASES: &[&str] = &[
 enum Kind {
     Shared(Lane),
     Alone,
+    /// A read that has to wait for an acknowledgement.
+    Settling,
     WithReceipts,
     Read(Query),
 }
@@ -64,6 +68,9 @@ struct Caller {
     deadline: Instant,
     /// Whether it has been told that the outcome is unknown.
     is_told: bool,
+    /// The number that its request must acknowledge, and since when that has been possible.
+    settles: u64,
+    settled_at: Option<Instant>,
     /// Its request among [`Model::requests`], and its first number, once it is signed.
     signed: Option<(usize, u64)>,
     /// The replicas that have given the true answer to its quorum read.

@@ -20,6 +20,7 @@ pub(super) fn choose_mix(random: &mut Random) -> Vec<Step> {
         (Model::fill_the_queue, if random.below(30) == 0 { &[2] } else { &[0] }),
         (Model::abandon, &[0, 2, 6]),
         (Model::abandon_ordered_read, &[0, 2]),
+        (Model::settle, &[0, 3, 8]),
         (Model::discard, &[0, 4]),
         (Model::call_something_else, &[0, 4]),
         (Model::begin_session, &[1, 15]),
@@ -67,6 +68,8 @@ impl Model {
             began: self.now(),
             deadline,
             is_told: false,
+            settles: 0,
+            settled_at: None,
             signed: None,
             answers: BTreeSet::new(),
         };
@@ -160,6 +163,23 @@ impl Model {
         if let Some((&ticket, _)) = self.callers.iter().find(|(_, caller)| is_ordered(caller)) {
             self.give_up(ticket);
         }
+    }
+
+    /// A caller with an unknown outcome gives up, as the real client does, and sends a read.
+    fn settle(&mut self, random: &mut Random) {
+        if let Some((&ticket, _)) = self.callers.iter().rfind(|(_, caller)| caller.is_told) {
+            self.give_up(ticket);
+        }
+        let operations = self.new_operations(1, 0);
+        let deadline = self.any_deadline(random);
+        let must_wait = self.client.session.acknowledged().0 < self.unsettled;
+        let kind = if must_wait { Kind::Settling } else { Kind::Shared(Lane::of(&operations)) };
+        let now = self.now();
+        let ticket = self.client.session.submit_settling(now, operations[0].clone(), deadline);
+        let ticket = ticket.expect("within the limits");
+        self.add(ticket, kind, operations, deadline);
+        self.callers.get_mut(&ticket).expect("it was just added").settles = self.unsettled;
+        self.send_due();
     }
 
     fn give_up(&mut self, ticket: Ticket) {

@@ -357,7 +357,12 @@ impl State {
         if let Some((error, fate)) = failure {
             let error = if is_ordered { error } else { error.of_read() };
             self.tell(format!("{operation:?} fails with {error:?}, {fate:?}"));
-            self.record.failures.push(error.clone());
+            let may_write = operation.as_ref().is_none_or(KvOperation::may_write);
+            self.record.failures.push(if may_write {
+                error.clone()
+            } else {
+                error.clone().of_read()
+            });
             self.stay_busy(Duration::ZERO);
             match (operation.filter(|_| is_ordered), fate) {
                 (Some(operation), Fate::Executed) => drop(self.order(&operation, false)),
