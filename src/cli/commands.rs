@@ -179,9 +179,6 @@ fn parse<C: FromArgMatches>(mut definition: Command) -> (C, Globals) {
                 alone, or write ./NAME for a file whose name begins with '-'\n";
             clap::Error::raw(ErrorKind::ArgumentConflict, problem).exit();
         }
-        if error.kind() == ErrorKind::UnknownArgument && has_replaced_expectation(&arguments) {
-            clap::Error::raw(ErrorKind::UnknownArgument, audit::receipt::REPLACED_OPTIONS).exit();
-        }
         if error.kind() == ErrorKind::InvalidSubcommand
             && let Some(advice) = help::find_replacement(&definition, &arguments)
         {
@@ -196,11 +193,6 @@ fn parse<C: FromArgMatches>(mut definition: Command) -> (C, Globals) {
     });
     let command = C::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     (command, Globals::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
-}
-
-fn has_replaced_expectation(arguments: &[OsString]) -> bool {
-    let is_replaced = |argument: &OsString| argument.as_encoded_bytes().starts_with(b"--expect-");
-    arguments.contains(&OsString::from("receipt")) && arguments.iter().any(is_replaced)
 }
 
 /// Whether the caller may take the exit code 0 for "verified".

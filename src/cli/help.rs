@@ -33,33 +33,11 @@ struct MissingCommand {
     advice: &'static str,
 }
 
-const NO_PROGRAMS: &str = "only release 0.7 has WebAssembly programs; to enforce your own rules, see \
-    docs/examples/balances.md";
-
 const MISSING_COMMANDS: &[MissingCommand] = &[
-    MissingCommand {
-        name: "admin",
-        replacement: "party",
-        advice: "an admin key belongs to a party, so use one of these:
-  quorate party list
-  quorate party new-key NAME                        (was: admin new)
-  quorate party add FILE
-  quorate party remove NAME --keep-replicas
-  quorate party replace NAME FILE --keep-replicas
-  quorate party rotate FILE
-  quorate party approvals N",
-    },
-    MissingCommand { name: "call", replacement: "consent", advice: NO_PROGRAMS },
-    MissingCommand { name: "program", replacement: "consent", advice: NO_PROGRAMS },
     MissingCommand {
         name: "client join",
         replacement: "client",
         advice: "'quorate client new' writes the configuration, and the client finds its ID by itself",
-    },
-    MissingCommand {
-        name: "consent propose",
-        replacement: "consent",
-        advice: "use 'quorate consent request', which has the same options",
     },
     MissingCommand {
         name: "list",

@@ -15,19 +15,6 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// The answer to a command line of release 0.6.
-pub const REPLACED_OPTIONS: &str = "\
-the --expect options were replaced, because the receipt decided what they meant
-
-Say what you want to know with --question, for example:
-
-  --question state   --key K --value V [--consent-of A,B] --max-age 90s    what the key holds
-  --question change  --key K --value V [--consent-of A,B] [--revision N]   what it was once set to
-
---expect-read is now --question state, --expect-absent is --absent, and --expect-refusal is
---question refusal.
-";
-
 /// Verify receipts offline
 ///
 /// A receipt is a file, signed by the replicas, that proves an operation and its result to a third

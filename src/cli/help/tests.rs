@@ -75,10 +75,8 @@ fn missing_command_is_answered_with_its_replacement() {
         let arguments = Vec::from_iter(line.split(' ').map(Into::into));
         super::find_replacement(&root(), &arguments).unwrap_or_default()
     };
-    assert!(advice("admin list").contains("party list"));
-    assert!(advice("consent propose --put a b").contains("consent request"));
+    assert!(advice("client join acme").contains("client new"));
     assert!(advice("-o json list acme/").contains("--prefix"));
-    assert!(advice("call bank/ input").contains("release 0.7"));
     assert_eq!(advice("receipt list"), "");
 }
 

@@ -96,8 +96,7 @@ pub async fn reach_checkpoint(
 
 fn require_sound(status: &NodeStatus, replica: ReplicaId) -> Result<(), CheckError> {
     // A restart must not hide a divergence, and neither must its dismissal.
-    let since_start = status.since_start.and_then(|since| since.diverged_at);
-    if let Some(seq) = since_start.or(status.diverged_at) {
+    if let Some(seq) = status.since_start.diverged_at.or(status.diverged_at) {
         return Err(CheckError::Diverged { replica, seq });
     }
     if status.split.is_some() {

@@ -16,7 +16,7 @@ pub const MAX_HELLO_BYTES: usize = 4 << 10;
 const MAX_TEXT_BYTES: usize = 1 << 10;
 
 /// Among the versions of a client, this says that it also works with all later ones (EP-22). No
-/// protocol version has this number, so release 0.5.0 ignores it.
+/// protocol version has this number.
 pub(crate) const ALL_LATER_VERSIONS: u16 = u16::MAX;
 
 /// Digests of the parts of a cluster file that must be equal.

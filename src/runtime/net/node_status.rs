@@ -95,10 +95,10 @@ pub struct NodeStatus {
     /// The first checkpoint at which the replica's state differed from the certified state. It is
     /// reported until an operator dismisses the incident.
     pub diverged_at: Option<u64>,
-    /// State transfers and divergence since the process started. Absent in releases before 0.7.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// State transfers and divergence since the process started.
+    #[serde(default)]
     #[doc(hidden)]
-    pub since_start: Option<SinceStart>,
+    pub since_start: SinceStart,
     /// The replica's state at the checkpoint that no quorum has certified yet. It might differ from
     /// the state that the replica signed for that checkpoint, if the replica has switched to
     /// another release of Quorate since then. Absent if the replica has no such state, or does not

@@ -128,7 +128,7 @@ impl StatusSources<'_> {
             in_state_transfer: replica.is_in_transfer(),
             diverged: replica.is_diverged(),
             diverged_at: self.incidents.diverged_at(),
-            since_start: Some(self.monitor.since_start),
+            since_start: self.monitor.since_start,
             uncertified_state: uncertified_state(replica, split.as_ref()),
             split: split.as_ref().map(split_status),
             disk: disk_status(self.storage.health()),

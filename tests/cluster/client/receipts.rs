@@ -139,10 +139,8 @@ fn command_exits_with_0_only_for_what_is_asked() {
     ] {
         processes.expect(code, &format!("receipt verify {arguments}"));
     }
-    for of_release_0_6 in ["", " --expect-key invoice --expect-value paid", " --expect-refusal"] {
-        let printed = processes.expect(2, &format!("receipt verify written{of_release_0_6}"));
-        assert!(printed.contains("--question change"), "{printed}");
-    }
+    let printed = processes.expect(2, "receipt verify written");
+    assert!(printed.contains("--question"), "{printed}");
 }
 
 #[test]

@@ -90,13 +90,13 @@ fn wrong_clock_of_this_host_degrades_the_cluster_only_if_a_replica_shares_it() {
 #[test]
 fn split_shows_its_sides_while_requests_are_still_executed() {
     let mut reports = split([2, 2, 1, 1], &[]);
-    reports[3] = json!({ "version": "0.5.0, and acme cheats" });
+    reports[3] = json!({ "version": "0.1.0, and acme cheats" });
     let lines = lines(working(reports));
     assert!(lines[0].starts_with("SPLIT"), "{lines:?}");
     let sides = [
         "state 02020202 at checkpoint 256: replica 0 (acme), 1 (bolt), with release 1.0.2",
         "state 01010101 at checkpoint 256: replica 2 (cora), with release 1.0.1",
-        "state not reported: replica 3 (dune), with release 0.5.0",
+        "state not reported: replica 3 (dune), with release 0.1.0",
     ];
     assert_eq!(lines[2..5], sides);
 }
