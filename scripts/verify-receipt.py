@@ -25,7 +25,7 @@ Exit status:
   2  wrong usage
   4  the receipt is not genuine, proves something else, or was undone by a restore
   7  a file is unreadable or of another protocol version, the receipt is for an operation that a
-     later version has added or that only release 0.7 supports, or a cluster file is unusable
+     later version has added or that was withdrawn, or a cluster file is unusable
 """
 
 # This script shares no code with Quorate. It follows docs/spec/receipt-format.md, and has the same parts:
@@ -483,12 +483,9 @@ def verify(receipt, cluster_file, cluster_id, restore_point):
     operation = find_operation(file.request, claim)
     require(claim.result == H(file.result), "the claim is for another result")
 
-    # We check this after the signatures, so that a forgery cannot pass for a receipt of release 0.7.
+    # We check this after the signatures, so that a forgery cannot pass for a file of another release.
     if operation.startswith((CALL, UPLOAD)):
-        raise InputError(
-            "this is the receipt of a call or an upload of a WebAssembly program, "
-            "which only release 0.7 supports: verify it with that release"
-        )
+        raise InputError(f"this receipt has protocol version {VERSION}, but another release wrote it: use that release")
 
     # Any other operation keeps its meaning in all later versions. But of a new one, we cannot even
     # tell whether it was refused.
@@ -687,7 +684,7 @@ MAX_REFUSAL_BYTES = 64 << 10
 FUTILE_VOTES = (bytes(8) + encode(1, 4), bytes(8) + encode(3, 4))
 # How the result of another service's operation begins if that service returned an error.
 SERVICE_ERROR = b"\0" + encode(1, 4)
-# How the two operations begin that only release 0.7 supports.
+# How the two withdrawn operations begin.
 CALL = encode(11, 4)
 UPLOAD = encode(12, 4)
 # How an operation begins that a version has added, and one that reads the history of a key.
@@ -1468,11 +1465,6 @@ OPTIONS = {
     "operation": ([], []),
 }
 
-REPLACED_OPTIONS = (
-    "the --expect options were replaced, because the receipt decided what they meant. Add --question state for what a "
-    "key holds, or --question change for what it was once set to; --help lists the options of each question"
-)
-
 
 def load(path):
     try:
@@ -1529,8 +1521,6 @@ def require_unambiguous(parser, arguments):
         if argument == "-" or not argument.startswith("-"):
             continue
         option, _, value = argument.partition("=")
-        if option.startswith("--expect-"):
-            parser.error(REPLACED_OPTIONS)
         if option == "--help" or not re.fullmatch(r"--[a-z-]+", option):
             advice = "pass --help alone, a file as ./NAME, and a value as --OPTION=VALUE"
             parser.error(f"unexpected argument {argument!a}: {advice}")

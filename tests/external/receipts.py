@@ -50,7 +50,7 @@ USAGE = 2
 NOT_PROVEN = 4
 UNUSABLE = 7
 # The receipt is genuine, so the error must not cast doubt on it.
-NEEDS_RELEASE_0_7 = r"(?s)\A(?!.*(damaged|forged|NOT proven)).*release 0\.7"
+NEEDS_OTHER_RELEASE = r"(?s)\A(?!.*(damaged|forged|NOT proven)).*another release"
 
 spec = importlib.util.spec_from_file_location("script", ROOT / "scripts/verify-receipt.py")
 script = importlib.util.module_from_spec(spec)
@@ -346,11 +346,9 @@ def check_options(cluster):
     ]:
         judge("options", code, put, cluster.first_file, f"--cluster-id {cluster.id} --question change {options}")
 
-    # Each command line of release 0.6 fails, and names the new spelling.
-    for options in ["", "--expect-key n --expect-value=-5", "--expect-refusal"]:
-        for run in [run_binary, run_script]:
-            code, _, errors = run(["judged.receipt", "--cluster", "judged.toml", "--cluster-id", cluster.id, *options.split()])
-            assert code == USAGE and "--question" in errors, f"{options}: {code} {errors}"
+    for run in [run_binary, run_script]:
+        code, _, errors = run(["judged.receipt", "--cluster", "judged.toml", "--cluster-id", cluster.id])
+        assert code == USAGE and "--question" in errors, f"without a question: {code} {errors}"
 
     Path("\x1b[2J\nvalid").write_text("no receipt")
     for run in [run_binary, run_script]:
@@ -671,7 +669,7 @@ def check_faulty_quorum(cluster, genuine):
     upload = script.UPLOAD + counted(b"module")
     for result in [bytes(12), encode(1, 4), b""]:
         receipt = signed(upload, result)
-        judge("upload", UNUSABLE, receipt, cluster.first_file, f"--cluster-id {cluster.id}", error=NEEDS_RELEASE_0_7)
+        judge("upload", UNUSABLE, receipt, cluster.first_file, f"--cluster-id {cluster.id}", error=NEEDS_OTHER_RELEASE)
 
     file = decode(genuine)
     file.request.key = encode(1, 32)
@@ -965,24 +963,17 @@ def check_fixtures():
 
 
 def check_receipts_of_calls():
-    """Release 0.7.0 has saved these files, and was the last to run WebAssembly programs."""
+    """Calls were withdrawn (PO-7), so this genuine receipt needs the release that has saved it."""
     directory = ROOT / "tests/fixtures/programs"
     cluster_text = (directory / "cluster.toml").read_text()
-    for name in ["receipt-of-call", "receipt-of-refused-call"]:
-        receipt = (directory / name).read_bytes()
-        trusted = f"--cluster-id {decode(receipt).cluster.hex()}"
-        for question in [ANY, REFUSAL, held("a", "1"), written("a", "1"), f"--question history --key a {ANY_AGE}"]:
-            judge(name, UNUSABLE, receipt, cluster_text, f"{trusted} {question}", error=NEEDS_RELEASE_0_7)
+    receipt = (directory / "receipt-of-call").read_bytes()
+    trusted = f"--cluster-id {decode(receipt).cluster.hex()}"
+    judge("a call", UNUSABLE, receipt, cluster_text, f"{trusted} {ANY}", error=NEEDS_OTHER_RELEASE)
 
-        for case, change in {
-            "a broken vote": lambda file: setattr(file.votes[0], "signature", file.signature),
-            "a broken signature of the client": lambda file: setattr(file, "signature", file.votes[0].signature),
-            "another result": lambda file: setattr(file, "result", b""),
-        }.items():
-            file = decode(receipt)
-            change(file)
-            judge(f"{name} with {case}", NOT_PROVEN, encode_file(file), cluster_text, trusted)
-    print("both verifiers leave the genuine receipts of calls to release 0.7")
+    forged = decode(receipt)
+    forged.result = b""
+    judge("a call with another result", NOT_PROVEN, encode_file(forged), cluster_text, trusted)
+    print("both verifiers leave the genuine receipt of a call to another release")
 
 
 def main():

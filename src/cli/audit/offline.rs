@@ -166,7 +166,7 @@ impl From<FileError> for Failure {
 pub fn unverified(file: &Path, error: &VerifyError) -> Failure {
     let exit = match error {
         // The file may be genuine, so a script must not take it for a forgery.
-        VerifyError::Version(_) | VerifyError::Programs => Exit::Local,
+        VerifyError::Version(_) => Exit::Local,
         _ => Exit::NotVerified,
     };
     Failure::new(exit, format!("{}: {error}", files::printable(file)))

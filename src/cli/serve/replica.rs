@@ -135,7 +135,6 @@ impl From<NodeError> for Failure {
             | NodeError::FirstKeyRemains { .. }
             | NodeError::FileLimit { .. }
             | NodeError::Version(_)
-            | NodeError::Programs
             | NodeError::OtherService { .. }
             | NodeError::Removed(_)
             | NodeError::Start(_)

@@ -175,9 +175,7 @@ fn verify(
             ..Verification::default()
         }),
         // The file may be genuine, so this must not look like a verdict.
-        Err(error @ (VerifyError::Version(_) | VerifyError::Programs)) => {
-            Err(ApiError::refused(error))
-        }
+        Err(error @ VerifyError::Version(_)) => Err(ApiError::refused(error)),
         Err(VerifyError::Format(ReceiptFormatError::NoHead)) => Ok(Verification::failed(
             "this is no receipt or evidence: choose a file that Quorate saved",
         )),

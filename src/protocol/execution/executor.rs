@@ -8,9 +8,9 @@
 use super::time_correction::TimeCorrection;
 use crate::governance::{Governance, entries, staleness};
 use crate::next_epoch::NextEpoch;
-use crate::programs::{self, UsesProgramsError};
 use bincode::{Decode, Encode};
 use quorate_core::crypto::PublicKey;
+use quorate_core::format::{Format, VersionError};
 use quorate_core::types::{
     ClientId, ClientProcess, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp,
 };
@@ -159,7 +159,7 @@ pub enum RestoreStateError {
     #[error(transparent)]
     Clients(#[from] ClientConflict),
     #[error(transparent)]
-    Programs(#[from] UsesProgramsError),
+    Version(#[from] VersionError),
 }
 
 /// The replicated state, and the service that executes operations on it. A clone is a snapshot.
@@ -201,8 +201,7 @@ impl Executor {
         assert_eq!(named, Some(base.digest()), "the caller has checked the base");
         let clients = genesis.clients_at_start(base.clients(), !base.policies().is_empty())?;
         let state = State::on_base(Arc::clone(&service), limits(&genesis.parameters), base);
-        programs::require_none_in(&state, &*service)?;
-        Ok(Executor::first(genesis, service, state, clients))
+        Executor::first(genesis, service, state, clients).if_supported(Format::Base)
     }
 
     /// Whether this is only a placeholder, because the cluster was restored from a backup whose
@@ -251,9 +250,20 @@ impl Executor {
         let agreed = wire::decode(agreed, wire::MAX_BYTES).map_err(|_| Unreadable)?;
         let configuration = &state.system(CONFIGURATION).ok_or(Unreadable)?;
         let configuration = Configuration::from_record(configuration).ok_or(Unreadable)?;
-        programs::require_none_in(&state, &*service)?;
         let is_restored = self.is_restored;
-        Ok(Executor { service, state, agreed, configuration, is_restored, lacks_base: false })
+        Executor { service, state, agreed, configuration, is_restored, lacks_base: false }
+            .if_supported(Format::Ledger)
+    }
+
+    /// An old backup may hold a module or a program's policy. We would refuse its calls, and so
+    /// compute other states than the cluster did (PO-7).
+    fn if_supported(self, format: Format) -> Result<Executor, RestoreStateError> {
+        let has_policy = self.state.policies().iter().any(|entry| entry.policy.is_program());
+        if has_policy || self.service.has_modules(&RawSnapshot::new(self.state.tree())) {
+            let found = self.configuration.parameters.protocol_version;
+            return Err(VersionError { format, found }.into());
+        }
+        Ok(self)
     }
 
     /// Returns the last executed sequence number.

@@ -17,13 +17,11 @@
 //! | `executor` | the replicated state, and the execution of a batch |
 //! | `governance/` | who may change replicas, clients, parameters and administrators (GV, CM) |
 //! | `next_epoch` | the members, voting keys and parameters of the next epoch (EP) |
-//! | `programs` | recognises states and batches that only release 0.7 can execute (PO-7) |
 //! | `time_correction` | when the agreed time is set back (TM-6) |
 
 mod executor;
 mod governance;
 mod next_epoch;
-mod programs;
 mod time_correction;
 
 pub use executor::{
@@ -33,4 +31,3 @@ pub use governance::entries::changes_after;
 pub use governance::open_proposals;
 pub use governance::staleness::basis_of;
 pub use next_epoch::NextEpoch;
-pub use programs::{UsesProgramsError, may_use_programs};

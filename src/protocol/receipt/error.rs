@@ -17,12 +17,6 @@ pub enum VerifyError {
     /// The file has another protocol version. It may be valid, so this is no verdict.
     #[error(transparent)]
     Version(VersionError),
-    /// The receipt is genuine, but only release 0.7 can say what it proves. This is no verdict.
-    #[error(
-        "this is the receipt of a call or an upload of a WebAssembly program, which only release \
-         0.7 supports: verify it with that release"
-    )]
-    Programs,
     /// The file does not start like an evidence file.
     #[error("not an evidence file: save one with 'quorate evidence show ID --save FILE'")]
     NotEvidence,

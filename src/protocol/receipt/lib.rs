@@ -50,7 +50,7 @@ pub use report::{Describe, FieldValue, Fields, Report, or_else};
 pub use verdict::Verdict;
 
 use quorate_core::crypto::Scheme;
-use quorate_core::format::Format;
+use quorate_core::format::{Format, VERSION, VersionError};
 use quorate_core::types::{Seq, Timestamp};
 use quorate_message::{EpochProof, Verifier};
 
@@ -94,7 +94,7 @@ pub fn prove<S: Scheme>(
     }
 
     if effects::uses_programs(&operation.operation) {
-        return Err(VerifyError::Programs);
+        return Err(VerifyError::Version(VersionError { format: Format::Receipt, found: VERSION }));
     }
 
     if let Some(kept) = cluster.kept_by_restore {

@@ -127,8 +127,6 @@ pub struct Replica {
     /// Limits the empty batches that this replica accepts.
     empty_batch_limit: RateLimit,
     work_since_tick: Work,
-    /// Whether a quorum has certified a state that only release 0.7 can use (PO-7).
-    has_fetched_programs: bool,
 
     // The components.
     epochs: Epochs,
@@ -289,7 +287,7 @@ mod invariants {
                 nested: core, checkers, epochs, reads, tentative, agreed_timers, sync, watchdog,
                     mempool, proposer;
                 single: out;
-                fixed: empty_batch_limit, work_since_tick, has_fetched_programs, due;
+                fixed: empty_batch_limit, work_since_tick, due;
             });
             let could_vote_twice =
                 core.awaits_next_epoch() && self.epochs.keys().signer().is_some();

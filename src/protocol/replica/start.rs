@@ -19,7 +19,7 @@ use crate::{
 };
 use quorate_core::crypto::{PublicKey, Signer, SignerFactory, VotingSecret};
 use quorate_core::types::{Digest, Nonce, ReplicaId, Seq};
-use quorate_execution::{Executor, UsesProgramsError, may_use_programs};
+use quorate_execution::Executor;
 use quorate_message::{
     ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, DropReason, Verified,
     VerifiedStartAnswer,
@@ -138,7 +138,6 @@ impl Replica {
             empty_batch_limit: Default::default(),
             agreed_timers: AgreedTimers::new(core.executor.state(), core.now),
             work_since_tick: Default::default(),
-            has_fetched_programs: false,
             sync: Synchroniser::new(&core),
             mempool: Mempool::new(max_waiting_bytes(&core.epoch)),
             proposer: Default::default(),
@@ -218,8 +217,6 @@ impl Replica {
             self.core.states.restore_stable(certificate.clone());
         }
         self.reproduce_states(states, &decided)?;
-        let mut executed_batches = decided.values().filter_map(|(_, batch)| batch.as_ref());
-        let has_programs = executed_batches.any(may_use_programs);
         self.restore_decided(decided);
         self.settle();
 
@@ -246,13 +243,6 @@ impl Replica {
 
         self.update_empty_batch_timer();
         self.check_restored_state();
-
-        // If release 0.7 has carried out an upload that we have just refused, our state differs
-        // although the disk is intact. Fetching a state would replace data that 0.7 can still use
-        // (PO-7).
-        if self.core.states.is_diverged() && has_programs {
-            return Err(UsesProgramsError::Execution.into());
-        }
         self.fetch_missing_state();
         Ok(())
     }

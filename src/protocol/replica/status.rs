@@ -212,12 +212,6 @@ impl Replica {
         self.epochs.is_removed(&self.core)
     }
 
-    /// Whether the other replicas use the programs of release 0.7. This replica can never catch up
-    /// with them, so its host should stop it (PO-7).
-    pub fn has_fetched_programs(&self) -> bool {
-        self.has_fetched_programs
-    }
-
     /// A voting key that was announced under this replica's identity key, but not by this replica.
     /// Such a key shows that the identity key was stolen.
     pub fn foreign_key(&self) -> Option<PublicKey> {

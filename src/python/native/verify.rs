@@ -73,7 +73,7 @@ pub(crate) fn verify(
     }
     let verdict = verifier.raw_verify(receipt, &question).map_err(|error| match error {
         // The receipt may be genuine, so this must not look like a verdict.
-        VerifyError::Version(_) | VerifyError::Programs => Failure::new(Kind::Config, error),
+        VerifyError::Version(_) => Failure::new(Kind::Config, error),
         _ => Failure::new(Kind::NotProven, error),
     })?;
     let operation = &verdict.operation;

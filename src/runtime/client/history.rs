@@ -159,8 +159,6 @@ pub enum Cause {
     Expiry,
     /// Its writer revoked the key's lease.
     Revocation,
-    /// A WebAssembly program of release 0.7 made it.
-    Program,
     /// The change was compacted, or made before protocol version 4.
     Unknown,
 }
@@ -174,8 +172,7 @@ impl Cause {
             ChangeCause::Amendment => Cause::Amendment,
             ChangeCause::Expiry => Cause::Expiry,
             ChangeCause::Revocation => Cause::Revocation,
-            ChangeCause::Program => Cause::Program,
-            ChangeCause::Unknown => Cause::Unknown,
+            ChangeCause::Program | ChangeCause::Unknown => Cause::Unknown,
             _ => quorate_core::unknown_variant(),
         }
     }

@@ -74,8 +74,6 @@ pub enum StopError {
     Removed(Epoch),
     #[error("protocol version {0} is not supported")]
     Version(u16),
-    #[error("the certified state needs release 0.7")]
-    Programs,
 }
 
 /// Checks that this binary supports the protocol version of an epoch.
@@ -274,9 +272,6 @@ impl EventLoop {
 fn require_running(replica: &Replica, disk: &mut dyn Disk) -> Result<(), StopError> {
     if replica.is_removed() {
         return Err(StopError::Removed(replica.epoch().number()));
-    }
-    if replica.has_fetched_programs() {
-        return Err(StopError::Programs);
     }
     if *replica.participation() == Participation::Halted {
         // At the next start, the peers may have forgotten the signatures that prove the loss.

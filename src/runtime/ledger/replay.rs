@@ -1,11 +1,10 @@
 //! The verifier. It checks each record against the genesis, and executes the batches again.
 
 use quorate_core::crypto::Scheme;
+use quorate_core::format::VersionError;
 use quorate_core::panic_guard::{Panicked, catch_panic};
 use quorate_core::types::{Digest, Epoch, Seq, Timestamp, View};
-use quorate_execution::{
-    BatchOutcome, Executor, RestoreStateError, UsesProgramsError, may_use_programs,
-};
+use quorate_execution::{BatchOutcome, Executor, RestoreStateError};
 use quorate_message::batch::NULL;
 use quorate_message::{
     ActiveEpoch, Batch, CheckpointCertificate, CommitCertificate, DropReason, EpochProof,
@@ -101,15 +100,15 @@ pub enum ReplayError {
         supported = Vec::from_iter(version::SUPPORTED)
     )]
     Version(Epoch, u16),
-    /// The records may be valid, but only release 0.7 can execute them (PO-7).
+    /// The records may be valid, but only an earlier release can execute them (PO-7).
     #[error(transparent)]
-    Programs(#[from] UsesProgramsError),
+    Unsupported(#[from] VersionError),
 }
 
 impl ReplayError {
     /// Whether another release might accept the records, so that they must not be called invalid.
     pub fn needs_other_release(&self) -> bool {
-        matches!(self, ReplayError::Version(..) | ReplayError::Programs(_))
+        matches!(self, ReplayError::Version(..) | ReplayError::Unsupported(_))
     }
 }
 
@@ -142,8 +141,6 @@ pub struct Replay<S> {
     /// The last checkpoint at which a quorum signed this state.
     certified: Seq,
     certificate: Option<CheckpointCertificate>,
-    /// The last batch that release 0.7 might have executed differently (PO-7).
-    last_program_batch: Seq,
     epoch_proofs: Vec<EpochProof>,
     is_disk: bool,
 }
@@ -164,7 +161,6 @@ impl<S: Scheme + Clone> Replay<S> {
             checkpoints: BTreeMap::new(),
             certified: Seq::GENESIS,
             certificate: None,
-            last_program_batch: Seq::GENESIS,
             epoch_proofs: Vec::new(),
             is_disk: false,
         }
@@ -390,7 +386,7 @@ impl<S: Scheme + Clone> Replay<S> {
         self.checkpoints = BTreeMap::from([(seq, tree.digest())]);
         self.stage = match self.read_state(tree) {
             Ok(executor) if executor.executed() == seq => Stage::Ready(Box::new(executor)),
-            Err(RestoreStateError::Programs(error)) => return Err(error.into()),
+            Err(RestoreStateError::Version(error)) => return Err(error.into()),
             Ok(_) | Err(_) => return Err(ReplayError::Unreadable(seq)),
         };
         self.certified = seq;
@@ -421,9 +417,6 @@ impl<S: Scheme + Clone> Replay<S> {
             if self.checkpoints.len() > MAX_UNCERTIFIED {
                 self.checkpoints.pop_first();
             }
-        }
-        if batch.as_ref().is_some_and(may_use_programs) {
-            self.last_program_batch = seq;
         }
         self.reached = seq;
         let time = executor.agreed().time;
@@ -466,9 +459,6 @@ impl<S: Scheme + Clone> Replay<S> {
             .copied()
             .ok_or(ReplayError::Order { after: self.reached, found: seq })?;
         if digest != certificate.digest() {
-            if self.last_program_batch > self.certified {
-                return Err(UsesProgramsError::Execution.into());
-            }
             return Err(ReplayError::Diverged(seq));
         }
         self.checkpoints = self.checkpoints.split_off(&seq);

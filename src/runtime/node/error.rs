@@ -121,13 +121,6 @@ pub enum NodeError {
         supported = Vec::from_iter(version::SUPPORTED)
     )]
     Version(u16),
-    /// The other replicas use the WebAssembly programs of release 0.7.
-    #[error(
-        "the state that the other replicas have signed holds a WebAssembly module or the policy of a \
-         program, which only release 0.7 supports: go back to that release, and see \
-         \"Programs of release 0.7\" in docs/reference/compatibility.md"
-    )]
-    Programs,
     /// The log lacks signatures that peers hold (ST-5), or is older than the state (ST-6).
     #[error(
         "this replica's disk lost data or holds an old copy, or two processes run with its keys: \
@@ -179,7 +172,6 @@ impl From<StopError> for NodeError {
             StopError::RolledBack => NodeError::RolledBack,
             StopError::Removed(epoch) => NodeError::Removed(epoch),
             StopError::Version(version) => NodeError::Version(version),
-            StopError::Programs => NodeError::Programs,
         }
     }
 }

@@ -35,7 +35,6 @@ mod members;
 mod moving_target;
 mod normal_case;
 mod outages;
-mod programs;
 mod reads;
 mod receipts;
 mod rejects;

@@ -195,7 +195,7 @@ impl From<RestoreError> for Failure {
             | E::BeforeStart
             | E::AmbiguousTime { .. }
             | E::Revision => Failure::usage(error),
-            E::NoBase | E::Programs(_) | E::OtherRelease { .. } => Failure::local(error),
+            E::NoBase | E::Version(_) => Failure::local(error),
             E::Invalid { error: ref cause, .. } if cause.needs_other_release() => {
                 Failure::local(error)
             }

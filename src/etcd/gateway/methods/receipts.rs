@@ -233,9 +233,7 @@ async fn verify(gateway: &Gateway, request: ToVerify) -> Result<Value, Status> {
         let verdict =
             verifier.raw_verify(&request.receipt.0, &question).map_err(|error| match error {
                 // The receipt may be genuine, so this must not look like a verdict.
-                VerifyError::Version(_) | VerifyError::Programs => {
-                    Status::unimplemented(error.to_string())
-                }
+                VerifyError::Version(_) => Status::unimplemented(error.to_string()),
                 _ => invalid(error),
             })?;
         let mut report = json!(verdict.report());

@@ -123,13 +123,6 @@ impl Restore {
                 "WARNING: policies were changed after number {seq}. These changes are lost."
             ));
         }
-        if let Some(batch) = self.restored.unconfirmed_programs {
-            lines.push(format!(
-                "WARNING: batch {batch} has an upload or a proposal of a WebAssembly program, which this\n    \
-                 release refuses. If release 0.7 ran the old cluster, restore it with that release instead,\n    \
-                 or the writes of its programs are lost."
-            ));
-        }
         lines.extend(self.describe_batches());
         lines.extend(self.describe_disks());
         lines

@@ -16,7 +16,6 @@ use quorate_message::{
     Admins, Change, ChangeProposal, Learner, NextMember, Overview, Parameters, version,
 };
 use quorate_net::node_status::NodeStatus;
-use quorate_state::{Policy, PolicyRefusal};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -64,11 +63,6 @@ pub(super) fn offline(proposal: &ChangeProposal, force: bool) -> Result<(), Gove
             Change::SetParameters { from, to } => {
                 require_sound_choice(from, to)?;
                 require_known_version(from, to, force)?;
-            }
-            // During a rolling upgrade, the replicas of release 0.7 might execute this proposal,
-            // which would split the cluster (PO-7).
-            Change::SetPolicy { to: Some(Policy::Program { .. }), .. } => {
-                return Err(RefusedError::Cluster(PolicyRefusal::NoModule.into()).into());
             }
             Change::Admit { replica, .. } => require_own_name(&replica.name, proposal)?,
             _ => {}

@@ -5,7 +5,7 @@ use super::voting_keys::StoredKeys;
 use crate::{Record, VerifiedRecord};
 use quorate_core::crypto::Scheme;
 use quorate_core::types::Seq;
-use quorate_execution::{RestoreStateError, UsesProgramsError};
+use quorate_execution::RestoreStateError;
 use quorate_message::origin::{ClientConflict, Origin};
 use quorate_message::{
     ActiveEpoch, DropReason, EpochProof, VerifiedEpochProof, VerifiedGenesis, Verifier,
@@ -153,9 +153,6 @@ pub enum StartError {
     /// The clients in the cluster file conflict with those in the restored state.
     #[error("the cluster file does not fit base.state: {0}")]
     Base(ClientConflict),
-    /// The disk or the restored state needs release 0.7.
-    #[error(transparent)]
-    Programs(#[from] UsesProgramsError),
     /// A saved state is for another sequence number than the one under which it was saved.
     #[error(
         "the file for the state of batch {expected} holds that of batch {found}: it is damaged; \
@@ -172,9 +169,10 @@ pub enum StartError {
 impl From<RestoreStateError> for StartError {
     fn from(error: RestoreStateError) -> StartError {
         match error {
-            RestoreStateError::Unreadable => StartError::State(error),
+            RestoreStateError::Unreadable | RestoreStateError::Version(_) => {
+                StartError::State(error)
+            }
             RestoreStateError::Clients(conflict) => StartError::Base(conflict),
-            RestoreStateError::Programs(error) => StartError::Programs(error),
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use crate::Record;
 use quorate_core::types::{Digest, Seq};
-use quorate_execution::may_use_programs;
 use quorate_message::batch::NULL;
 use quorate_message::{
     Batch, CheckpointCertificate, EpochProof, LedgerRecord, PreparedCertificate, state_records,
@@ -18,8 +17,6 @@ pub struct DiskSnapshot {
     state: Option<(CheckpointCertificate, Tree)>,
     /// The latest checkpoint that has a certificate.
     certified: Seq,
-    /// The certificate of that checkpoint, if the batches since `state` may have used programs.
-    program_check: Option<CheckpointCertificate>,
     /// For each sequence number, the decided batch, or the prepared batch if no decision is known.
     batches: BTreeMap<Seq, LedgerRecord>,
 }
@@ -81,7 +78,6 @@ impl DiskSnapshot {
         }
         certificates.sort_by_key(CheckpointCertificate::seq);
         let certified = certificates.last().map_or(Seq::GENESIS, CheckpointCertificate::seq);
-        let latest = certificates.last().cloned();
         let state = certificates.into_iter().rev().find_map(|certificate| {
             let tree = states
                 .get(&certificate.seq())
@@ -105,23 +101,7 @@ impl DiskSnapshot {
                 return Err(DiskError::NoBatch(seq));
             }
         }
-        let mut disk =
-            DiskSnapshot { epoch_proofs, state, certified, program_check: None, batches: records };
-        disk.program_check = latest.filter(|latest| disk.needs_program_check(latest));
-        Ok(disk)
-    }
-
-    /// Whether a reader must compare its state with this checkpoint. If release 0.7 has installed a
-    /// program in the batches before it, we would otherwise refuse all calls, and so restore the
-    /// cluster without their acknowledged writes (PO-7).
-    fn needs_program_check(&self, checkpoint: &CheckpointCertificate) -> bool {
-        let ends_epoch = self.epoch_proofs.iter().any(|proof| proof.has_checkpoint(checkpoint));
-        let is_reached = self.state.is_some() && !self.lacks_state();
-        let has_programs = self.batches.iter().any(|(seq, record)| {
-            (self.stable().next()..=checkpoint.seq()).contains(seq)
-                && matches!(record, LedgerRecord::Decided(_, Some(batch)) if may_use_programs(batch))
-        });
-        has_programs && is_reached && !ends_epoch
+        Ok(DiskSnapshot { epoch_proofs, state, certified, batches: records })
     }
 
     /// The sequence number of the snapshot's state, or 0 if the snapshot has no state.
@@ -160,11 +140,7 @@ impl DiskSnapshot {
             .epoch_proofs
             .iter()
             .map(|proof| (proof.certificate.seq(), LedgerRecord::Epoch(proof.clone())));
-        let checkpoint = self
-            .program_check
-            .iter()
-            .map(|certificate| (certificate.seq(), LedgerRecord::Checkpoint(certificate.clone())));
-        let mut before: Vec<_> = batches.chain(checkpoint).chain(proofs).collect();
+        let mut before: Vec<_> = batches.chain(proofs).collect();
         // The sort is stable, so a proof follows the last batch of the epoch that it ends.
         before.sort_by_key(|(seq, _)| *seq);
         let after = before.split_off(before.partition_point(|(seq, _)| *seq <= self.stable()));

@@ -5,7 +5,7 @@ use crate::serve::clients;
 use crate::states::saved::effort_of;
 use crate::{Chore, Notice, Record, Replica};
 use quorate_core::types::{Instant, Seq, Span};
-use quorate_execution::{ItemOutcome, RestoreStateError};
+use quorate_execution::ItemOutcome;
 use quorate_message::batch::NULL;
 use quorate_message::{CheckpointCertificate, CommitCertificate, Verified};
 use quorate_state::{Tree, work};
@@ -116,10 +116,6 @@ impl Replica {
             "no right state is set back"
         );
         let replaced = self.core.executor.replace(tree.clone());
-        if let Err(RestoreStateError::Programs(_)) = replaced {
-            self.has_fetched_programs = true;
-            return;
-        }
         let Some(executor) = replaced.ok().filter(|executor| executor.executed() == seq) else {
             // A quorum has certified an invalid state, which can only happen if more than `f`
             // replicas are faulty.

@@ -130,9 +130,7 @@ quorate_core::debug_as_display!(VerifyError);
 impl From<raw::VerifyError> for VerifyError {
     fn from(error: raw::VerifyError) -> VerifyError {
         match error {
-            raw::VerifyError::Version(_) | raw::VerifyError::Programs => {
-                VerifyError::OtherRelease(error.to_string())
-            }
+            raw::VerifyError::Version(_) => VerifyError::OtherRelease(error.to_string()),
             _ => VerifyError::NotProven(error.to_string()),
         }
     }

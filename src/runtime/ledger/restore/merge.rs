@@ -64,7 +64,6 @@ impl Merge {
         let mut replay = replay.for_disk(is_disk);
         for record in records {
             self.apply(&name, &mut replay, record?)?;
-            self.forks.on_certified(replay.certified());
         }
         self.add_state(replay.take_executor().map_err(invalid(&name))?);
         Ok(())
@@ -97,7 +96,6 @@ impl Merge {
         match replay.apply(record).map_err(invalid(input))? {
             ReplayEvent::Batch(batch) => {
                 self.batches.add(input, batch.seq, batch.digest)?;
-                self.forks.on_batch(batch.seq, batch.batch.as_ref());
                 let executor = replay.executor().map_err(invalid(input))?;
                 self.forks.add(input, batch.seq, history_digest(executor))
             }
@@ -115,7 +113,6 @@ impl Merge {
                 if batch.is_decided {
                     self.batches.add(input, batch.seq, batch.digest)?;
                 }
-                self.forks.on_batch(batch.seq, batch.batch.as_ref());
                 self.pending.add(input, replay.verifier().epoch().number(), batch);
                 Ok(())
             }
@@ -223,7 +220,6 @@ impl Merge {
             later_changes,
             has_later_policies: policies != later_policies,
             old_replicas: members.map(|member| member.identity).collect(),
-            unconfirmed_programs: forks.unconfirmed_programs(),
         })
     }
 }

@@ -16,8 +16,9 @@ pub use files::InputFile;
 use crate::{LedgerRecord, Replay, ReplayError};
 use merge::Merge;
 use quorate_core::crypto::{PublicKey, Scheme};
+use quorate_core::format::VersionError;
 use quorate_core::types::{ClientId, Committee, Seq, Timestamp};
-use quorate_execution::{Executor, RestoreStateError, UsesProgramsError};
+use quorate_execution::{Executor, RestoreStateError};
 use quorate_message::{ActiveEpoch, Origin, Parameters, VerifiedGenesis};
 use quorate_state::{Base, ClientRecord, MAX_RESTORED_REVISION, Protection, RawService, Tree};
 use std::collections::BTreeSet;
@@ -66,8 +67,6 @@ pub enum RestoreError {
          history has a fork; restore from the inputs of the side that you trust"
     )]
     Conflict { one: String, other: String, seq: Seq },
-    #[error("{one} and {other} differ at number {seq}: {}", UsesProgramsError::Execution)]
-    OtherRelease { one: String, other: String, seq: Seq },
     #[error("{0}")]
     NoEpochState(UnreachedEpoch),
     #[error(
@@ -88,7 +87,7 @@ pub enum RestoreError {
     #[error("the old cluster file does not fit its base.state: {0}")]
     Base(RestoreStateError),
     #[error(transparent)]
-    Programs(#[from] UsesProgramsError),
+    Version(VersionError),
     #[error(
         "that time is before the first batch, so nothing would be restored: choose a later one"
     )]
@@ -122,7 +121,7 @@ pub enum RestoreError {
 impl RestoreError {
     fn of_base(error: RestoreStateError) -> RestoreError {
         match error {
-            RestoreStateError::Programs(error) => RestoreError::Programs(error),
+            RestoreStateError::Version(error) => RestoreError::Version(error),
             error => RestoreError::Base(error),
         }
     }
@@ -217,9 +216,6 @@ pub struct Restored {
     pub has_later_policies: bool,
     /// The identity keys of all replicas that were ever members.
     pub old_replicas: BTreeSet<PublicKey>,
-    /// A batch that release 0.7 might have executed differently, and that no signed state covers
-    /// (PO-7).
-    pub unconfirmed_programs: Option<Seq>,
 }
 
 /// The state after a batch.

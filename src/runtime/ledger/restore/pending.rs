@@ -95,7 +95,7 @@ impl Pending {
                     is_refuted = true;
                     break;
                 }
-                Some((other, _)) => return Err(forks.conflict(other, input, next.seq)),
+                Some((other, _)) => return Err(RestoreError::conflict(other, input, next.seq)),
                 None => {}
             }
             if undecided.is_none() {

@@ -292,8 +292,8 @@ impl World {
             Err(StopError::Storage(error)) => self.handle_disk_failure(host, &error),
             Err(StopError::RolledBack) => self.schedule_start_without_data(host),
             Err(StopError::Removed(_)) => self.stop_if_removed(host),
-            Err(error @ (StopError::Version(_) | StopError::Programs)) => {
-                unreachable!("plans use only supported versions and operations: {error}")
+            Err(error @ StopError::Version(_)) => {
+                unreachable!("plans use only supported versions: {error}")
             }
         }
         false

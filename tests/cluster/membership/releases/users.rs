@@ -172,7 +172,7 @@ fn write_many_keys(prefix: &str) -> KvOperation {
     KvOperation::Txn(vec![block].into())
 }
 
-/// Both releases must refuse this alike, although only the previous one has programs (PO-7).
+/// Both releases must refuse this alike (PO-7).
 fn call(prefix: &str) -> KvOperation {
     KvOperation::Call { prefix: prefix.into(), input: "input".into(), code: None }
 }
