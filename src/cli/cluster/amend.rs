@@ -9,9 +9,9 @@ use clap::Args;
 use quorate_admin::governance::policies::require_amendable;
 use quorate_client::KeyValueClient;
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::wire::Blob;
 use quorate_kv::Item;
-use quorate_message::describe::quote;
 use quorate_state::{Amendment, Owner, Reassignment};
 use std::ffi::OsString;
 
@@ -68,7 +68,7 @@ async fn find_holders(
 ) -> Result<Vec<(Item, Owner)>, Failure> {
     let mut items = Vec::new();
     for key in keys {
-        let missing = || Failure::refused(format!("the key {} does not exist", quote(key)));
+        let missing = || Failure::refused(format!("the key {} does not exist", quote::word(key)));
         items.push(store.raw_get(key, None).await?.ok_or_else(missing)?);
     }
     // This comes second, so the list has all writers.

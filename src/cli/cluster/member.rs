@@ -9,12 +9,12 @@ use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::governance::PublicFile;
 use quorate_admin::governance::members::{ListedReplica, Membership};
-use quorate_admin::store_output::display_bytes;
 use quorate_admin::upgrade::{CheckError, Replay, reach_checkpoint};
 use quorate_client::ConnectError;
 use quorate_client::internal::Survey;
 use quorate_config::{ClusterFile, init_replica};
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::types::{ReplicaId, Seq};
 use quorate_message::address::is_address;
 use quorate_message::{CommandRefusal, ReplicaRequest};
@@ -248,7 +248,7 @@ fn verify(
     let text = format!(
         "Replica {replica} (release {}) has reached checkpoint {checkpoint}.\n\
          Both releases compute the signed results of the batches {first} to {checkpoint}.\n",
-        display_bytes(version.as_bytes())
+        quote::bare_text(version.as_bytes())
     );
     let json =
         json!({ "replica": replica, "version": version, "first": first, "checkpoint": checkpoint });

@@ -6,9 +6,10 @@ use crate::globals::Globals;
 use crate::output::{Reader, is_confirmed};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::store_output::{ListedRequest, RequestReport, describe_awaited, quote_key};
+use quorate_admin::store_output::{ListedRequest, RequestReport, describe_awaited};
 use quorate_client::internal::Requested;
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_kv::{ChangeRequest, ConsentOperation, Edit, KvOperation, RequestStatus};
 use quorate_message::describe::names;
 use serde::Serialize;
@@ -241,7 +242,7 @@ fn watch(globals: &Globals) -> Result<(), Failure> {
 }
 
 fn describe_keys(request: &ChangeRequest) -> String {
-    let first = quote_key(&request.first_key);
+    let first = quote::key(&request.first_key);
     match request.key_count.saturating_sub(1) {
         0 => first,
         more => format!("{first} and {more} more"),

@@ -7,8 +7,9 @@ use crate::output::{Output, Reader};
 use crate::signals::Stops;
 use clap::Args;
 use quorate_admin::leases::wait_for_lock;
-use quorate_admin::store_output::{ValueJson, display_bytes};
+use quorate_admin::store_output::ValueJson;
 use quorate_client::{Item, KeyValueClient};
+use quorate_core::quote;
 use quorate_core::types::Span;
 use serde::Serialize;
 use std::ffi::OsString;
@@ -70,7 +71,7 @@ impl Elect {
             print_leader(output, leader.as_ref())?;
         }
         if leader.is_none() {
-            let message = format!("the election {} has no leader", display_bytes(&name));
+            let message = format!("the election {} has no leader", quote::bare_text(&name));
             return Err(Failure::refused(message).beside_answer());
         }
         Ok(())
@@ -113,5 +114,5 @@ async fn follow(client: &KeyValueClient, output: Output, name: &[u8]) -> Result<
 fn print_leader(output: Output, leader: Option<&Item>) -> Result<Reader, Failure> {
     let Some(leader) = leader else { return output.stream("\n", &LeaderJson::default()) };
     let json = LeaderJson { token: Some(leader.created), value: ValueJson::new(&leader.value) };
-    output.stream(&(display_bytes(&leader.value) + "\n"), &json)
+    output.stream(&(quote::bare_text(&leader.value) + "\n"), &json)
 }

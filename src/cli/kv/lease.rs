@@ -5,8 +5,9 @@ use crate::globals::{Globals, RETRY};
 use crate::output::Output;
 use clap::Subcommand;
 use quorate_admin::leases::should_retry_renewal;
-use quorate_admin::store_output::{KeyJson, display_bytes};
+use quorate_admin::store_output::KeyJson;
 use quorate_client::KeyValueClient;
+use quorate_core::quote;
 use quorate_core::types::Span;
 use quorate_core::wire::Blob;
 use quorate_kv::{LeaseId, LeaseOperation};
@@ -165,7 +166,7 @@ impl Command {
         let remaining_ms = remaining.as_millis();
         let text = match self {
             Command::Show { .. } => {
-                let keys: String = keys.iter().map(|key| display_bytes(key) + "\n").collect();
+                let keys: String = keys.iter().map(|key| quote::bare_text(key) + "\n").collect();
                 format!("expires in {} unless renewed\n{keys}", Span::milliseconds(remaining_ms))
             }
             _ => format!("{lease}\n"),

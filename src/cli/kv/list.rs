@@ -7,8 +7,9 @@ use crate::globals::Globals;
 use crate::output::{Output, print, print_json};
 use clap::Args;
 use comfy_table::{Table, presets::NOTHING};
-use quorate_admin::store_output::{ItemJson, KeyJson, Listing, Writers, display_bytes};
+use quorate_admin::store_output::{ItemJson, KeyJson, Listing, Writers};
 use quorate_client::{Error, KeyRange};
+use quorate_core::quote;
 use quorate_kv::{Item, Range};
 use serde::Serialize;
 use std::ffi::OsString;
@@ -112,9 +113,9 @@ fn table(items: &[Item], writers: Option<&Writers>) -> Table {
     let header = ["KEY", "REVISION"].into_iter().chain(writers.map(|_| "WRITER"));
     table.load_style(NOTHING).set_header(header.chain(["VALUE"]).collect::<Vec<_>>());
     for item in items {
-        let mut row = vec![display_bytes(&item.key), item.modified.to_string()];
+        let mut row = vec![quote::bare_text(&item.key), item.modified.to_string()];
         row.extend(writers.map(|writers| writers.name(Some(item.writer))));
-        row.push(display_bytes(&item.value));
+        row.push(quote::bare_text(&item.value));
         table.add_row(row);
     }
     table

@@ -3,8 +3,9 @@
 use crate::globals::Globals;
 use crate::{Failure, files};
 use clap::Args;
-use quorate_admin::store_output::{ItemJson, quote_truncated};
+use quorate_admin::store_output::ItemJson;
 use quorate_client::Error;
+use quorate_core::quote;
 use quorate_core::types::Seq;
 use quorate_kv::{
     Action, Block, BlockOutcome, Compare, Delete, Item, KvOperation, KvOutcome, Range, Relation,
@@ -103,7 +104,7 @@ fn text(result: &BlockOutcome, revision: u64) -> String {
             KvOutcome::Deleted { count, .. } => format!("deleted {count}\n"),
             KvOutcome::Range { items, .. } => {
                 let line = |item: &Item| {
-                    format!("{} {}\n", quote_truncated(&item.key), quote_truncated(&item.value))
+                    format!("{} {}\n", quote::text(&item.key), quote::text(&item.value))
                 };
                 items.iter().map(line).collect()
             }

@@ -5,9 +5,10 @@ use crate::Failure;
 use crate::globals::Globals;
 use crate::output::{Output, Reader, json_in_ascii, print_to_reader};
 use clap::Args;
-use quorate_admin::store_output::{EventJson, PreviousValue, Writers, display_bytes};
+use quorate_admin::store_output::{EventJson, PreviousValue, Writers};
 use quorate_client::{KeyRange, KeyValueClient};
 use quorate_core::hex::hex;
+use quorate_core::quote;
 use quorate_kv::Event;
 use serde::Serialize;
 use std::ffi::OsString;
@@ -81,9 +82,9 @@ impl Watch {
 fn text(event: &Event, writers: Option<&Writers>) -> String {
     let by = writers.map(|writers| format!(" {}", writers.name(event.writer))).unwrap_or_default();
     let revision = event.revision;
-    let key = display_bytes(&event.key);
+    let key = quote::bare_text(&event.key);
     match &event.item {
-        Some(item) => format!("{revision}{by} put {key} {}", display_bytes(&item.value)),
+        Some(item) => format!("{revision}{by} put {key} {}", quote::bare_text(&item.value)),
         None => format!("{revision}{by} del {key}"),
     }
 }

@@ -8,7 +8,8 @@ use super::diffs::{Diff, describe_edit};
 use super::{ApiError, Context};
 use axum::Json;
 use axum::extract::{Query, State};
-use quorate_admin::store_output::{ListedRequest, RequestReport, quote_key};
+use quorate_admin::store_output::{ListedRequest, RequestReport};
+use quorate_core::quote;
 use quorate_kv::{ChangeRequest, RequestStatus};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -45,7 +46,7 @@ pub(super) async fn list_requests(
     all.sort_by_key(|request| Reverse((request.status == RequestStatus::Open, request.number)));
     let header = |request: &ChangeRequest| RequestHeader {
         request: ListedRequest::new(request),
-        first_key: quote_key(&request.first_key),
+        first_key: quote::key(&request.first_key),
     };
     Ok(Json(Requests { requests: all.iter().map(header).collect() }))
 }

@@ -16,6 +16,7 @@ pub mod model;
 pub mod name;
 pub mod operations;
 pub mod panic_guard;
+pub mod quote;
 #[cfg(feature = "testing")]
 pub mod random;
 pub mod size;

@@ -1,12 +1,12 @@
 //! The state for which a proposal was written, and the parts of that state on which it depends
 //! (GV-8).
 
-use super::describe::quote;
 use super::proposal::{Change, ChangeProposal, ClientChange};
 use bincode::{Decode, Encode};
 use quorate_core::Frozen;
 use quorate_core::crypto::ClusterId;
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::types::{Digest, ReplicaId};
 use quorate_core::wire::Blob;
 use quorate_state::{KeyRange, Policy, Rights};
@@ -206,11 +206,15 @@ impl fmt::Display for Staleness {
             Subject::Members => write!(out, "a replica was admitted, has joined or was removed"),
             Subject::Replica(id) => write!(out, "replica {id} was changed"),
             Subject::Client(name) => write!(out, "client {name} was changed"),
-            Subject::Policy(prefix) => write!(out, "the policy of {} has changed", quote(prefix)),
-            Subject::Protection(prefix) => {
-                write!(out, "the policy of {} was lifted or replaced", quote(prefix))
+            Subject::Policy(prefix) => {
+                write!(out, "the policy of {} has changed", quote::word(prefix))
             }
-            Subject::Key(key) => write!(out, "the key {} was deleted or reassigned", quote(key)),
+            Subject::Protection(prefix) => {
+                write!(out, "the policy of {} was lifted or replaced", quote::word(prefix))
+            }
+            Subject::Key(key) => {
+                write!(out, "the key {} was deleted or reassigned", quote::word(key))
+            }
             Subject::Writers(_) => write!(out, "a client was allowed to write these keys"),
             Subject::Consent(party) => write!(out, "a consent policy that names {party} was set"),
         }?;

@@ -11,13 +11,9 @@ use super::key_requests::{
 use super::parameters::{Parameters, for_key_renewal};
 use super::proposal::{Approvers, Change, ChangeRecord, ClientChange, ReplicaRef};
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_state::{Amendment, KeyRange, Policy, Reassignment, Right, Rights};
 use std::fmt;
-
-/// Quotes and escapes untrusted bytes, including spaces, so that they appear as a single word.
-pub fn quote(bytes: &[u8]) -> String {
-    format!("\"{}\"", bytes.escape_ascii().to_string().replace(' ', "\\x20"))
-}
 
 /// A list of names: `acme, bolt`.
 pub fn names(names: &[Name]) -> String {
@@ -33,11 +29,11 @@ pub fn right(Right { keys, read, write }: &Right) -> String {
         (false, true) => "write",
         (false, false) => "neither read nor write",
     };
-    let from = quote(&keys.from);
+    let from = quote::word(&keys.from);
     match &keys.until {
         _ if *keys == KeyRange::all() => format!("{access} all keys"),
         _ if *keys == KeyRange::prefix(&keys.from) => format!("{access} keys under {from}"),
-        Some(until) => format!("{access} keys from {from} to before {}", quote(until)),
+        Some(until) => format!("{access} keys from {from} to before {}", quote::word(until)),
         None => format!("{access} all keys from {from} on"),
     }
 }
@@ -79,11 +75,11 @@ pub fn policy(policy: &Policy) -> String {
 }
 
 fn amendment(Amendment { key, holder, reassignment }: &Amendment) -> String {
-    let key = quote(key);
+    let key = quote::word(key);
     match reassignment {
         None => format!("delete {key} of {holder}"),
         Some(Reassignment { party, value }) => {
-            format!("give {key} of {holder} to {party}, with the value {}", quote(value))
+            format!("give {key} of {holder} to {party}, with the value {}", quote::word(value))
         }
     }
 }
@@ -107,7 +103,7 @@ impl fmt::Display for ReplicaRef {
 impl fmt::Display for ReplicaRequest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ReplicaRequest { id, address, identity: _in_fingerprint, proof: _ } = self;
-        write!(out, "replica {id} at {}; fingerprint {}", quote(address), self.fingerprint())
+        write!(out, "replica {id} at {}; fingerprint {}", quote::word(address), self.fingerprint())
     }
 }
 
@@ -159,11 +155,13 @@ impl fmt::Display for Change {
                     "admit {replica}{}; fingerprint {}; at {}",
                     replacing(replaces.as_ref()),
                     replica_fingerprint(replica.id, address, replica.identity),
-                    quote(address),
+                    quote::word(address),
                 )
             }
             Change::Remove(replica) => write!(out, "remove {replica}"),
-            Change::Move(replica, address) => write!(out, "move {replica}; to {}", quote(address)),
+            Change::Move(replica, address) => {
+                write!(out, "move {replica}; to {}", quote::word(address))
+            }
             Change::SetParameters { from, to } if *to == for_key_renewal(*from) => {
                 write!(out, "renew all voting keys, by setting {}", parameter_changes(from, to))
             }
@@ -183,7 +181,7 @@ impl fmt::Display for Change {
                     "add party {name}; fingerprint {}; replica {replica}{}; at {}; client {name} {}",
                     party.fingerprint(),
                     replacing(replaces.as_ref()),
-                    quote(address),
+                    quote::word(address),
                     rights(granted),
                 )
             }
@@ -201,7 +199,7 @@ impl fmt::Display for Change {
                 let verb = if to.is_some() { "set" } else { "lift" };
                 let [from, to] =
                     [from, to].map(|side| side.as_ref().map_or("no policy".into(), policy));
-                let prefix = quote(prefix);
+                let prefix = quote::word(prefix);
                 write!(out, "{verb} the policy of keys under {prefix}; before: {from}; after: {to}")
             }
             Change::AmendKeys(amendments) => {

@@ -6,6 +6,7 @@
 use quorate_core::crypto::{ClusterId, PublicKey, Signature, SigningDomain};
 use quorate_core::hex::hex;
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::types::{
     ClientId, Digest, Epoch, ReplicaId, RequestNumber, Seq, Span, Timestamp, View,
 };
@@ -14,10 +15,6 @@ use quorate_kv::LeaseId;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::fmt;
-
-/// Maximum characters between the quotes on one line. A line that the terminal wraps could begin
-/// with text of the attacker's choice.
-const QUOTED_WIDTH: usize = 48;
 
 /// What a file proves, and what a reader must not conclude from it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -352,7 +349,10 @@ impl FieldValue {
             FieldValue::Span(span) => Text::Inline(span.to_string()),
             FieldValue::Time(time) => Text::Inline(time.to_string()),
             FieldValue::Hex(bytes) => Text::Inline(hex(bytes)),
-            FieldValue::Bytes(bytes) => quote(bytes),
+            FieldValue::Bytes(bytes) => match <[String; 1]>::try_from(quote::lines(bytes)) {
+                Ok([only]) => Text::Inline(only),
+                Err(lines) => Text::Block(lines),
+            },
             FieldValue::List(values) => list_text(values),
             FieldValue::Fields(fields) if fields.0.is_empty() => Text::Inline("none".to_owned()),
             FieldValue::Fields(fields) => Text::Block(fields.lines()),
@@ -384,24 +384,4 @@ fn list_text(values: &[FieldValue]) -> Text {
 
 fn indented(lines: Vec<String>) -> impl Iterator<Item = String> {
     lines.into_iter().map(|line| format!("  {line}"))
-}
-
-/// Quotes bytes in ASCII, so that different bytes never look the same. Long ones continue on more
-/// lines.
-fn quote(bytes: &[u8]) -> Text {
-    let mut lines = Vec::new();
-    let mut line = String::new();
-    for byte in bytes {
-        let escaped = byte.escape_ascii();
-        if line.len() + escaped.len() > QUOTED_WIDTH {
-            lines.push(format!("\"{}\"", std::mem::take(&mut line)));
-        }
-        line.extend(escaped.map(char::from));
-    }
-    let last = format!("\"{line}\"");
-    if lines.is_empty() {
-        return Text::Inline(last);
-    }
-    lines.push(last);
-    Text::Block(lines)
 }

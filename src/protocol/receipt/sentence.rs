@@ -7,12 +7,10 @@ use crate::ProvedOperation;
 use crate::answer::Answer;
 use crate::effects::{Ending, ProvedChange, ProvedHistory};
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::types::Timestamp;
 use quorate_core::wire::Blob;
 use quorate_kv::{ChangeCause, RecordedValue};
-
-/// Longer keys and values are cut. The details of the verdict have all their bytes.
-const MAX_QUOTED_BYTES: usize = 64;
 
 const OLD_KEYS: &str = " This is signed with OLD keys, so it says nothing about the present.";
 
@@ -32,7 +30,9 @@ fn of_answer(receipt: &ProvedOperation, answer: &Answer<'_>) -> String {
         Answer::Refusal => format!("The cluster REFUSED an operation of {sender} at {time}."),
         Answer::Operation => {
             let operation = match receipt.history() {
-                Some(history) => format!("read a history of the key {}", quote(&history.query.key)),
+                Some(history) => {
+                    format!("read a history of the key {}", quote::in_sentence(&history.query.key))
+                }
                 None => "sent an operation".to_owned(),
             };
             let exception = exception_in(receipt);
@@ -47,9 +47,9 @@ fn of_state(
     change: Option<&ProvedChange>,
     time: Timestamp,
 ) -> String {
-    let key = quote(key);
+    let key = quote::in_sentence(key);
     let value = value.map(|RecordedValue { digest, size, bytes }| match bytes {
-        Some(bytes) => quote(bytes),
+        Some(bytes) => quote::in_sentence(bytes),
         None => format!("{size} bytes with the SHA-256 {digest}"),
     });
     match (value, change.map(how_it_was_made)) {
@@ -68,9 +68,9 @@ fn of_change(
     change: &ProvedChange,
     history: Option<ProvedHistory>,
 ) -> String {
-    let key = quote(key);
+    let key = quote::in_sentence(key);
     let what = match value {
-        Some(value) => format!("set to {}", quote(value)),
+        Some(value) => format!("set to {}", quote::in_sentence(value)),
         None => "deleted".to_owned(),
     };
     let when = change.time.map_or("an unknown time".to_owned(), |time| time.rounded().to_string());
@@ -99,7 +99,7 @@ fn fate_of(change: &ProvedChange, is_deletion: bool, history: &ProvedHistory) ->
 }
 
 fn of_history(ProvedHistory { query, page, .. }: &ProvedHistory, time: Timestamp) -> String {
-    let key = quote(&query.key);
+    let key = quote::in_sentence(&query.key);
     let changes = match page.changes().count() {
         1 => "1 change".to_owned(),
         count => format!("{count} changes"),
@@ -160,14 +160,5 @@ fn list(parties: &[Name]) -> String {
         [] => "no party".to_owned(),
         [only] => format!("only {only}"),
         [others @ .., last] => format!("{} and {last}", others.join(", ")),
-    }
-}
-
-/// Quotes in ASCII, so that look-alike letters differ. The mark of a cut is outside the quotes,
-/// where no key can fake it.
-fn quote(bytes: &[u8]) -> String {
-    match bytes.get(..MAX_QUOTED_BYTES).filter(|start| start.len() < bytes.len()) {
-        Some(start) => format!("\"{}\"... ({} bytes)", start.escape_ascii(), bytes.len()),
-        None => format!("\"{}\"", bytes.escape_ascii()),
     }
 }

@@ -2,7 +2,8 @@
 
 use comfy_table::{Table, presets::NOTHING};
 use quorate_admin::health::{Checkup, Health, Replicas, Row, rounded_span};
-use quorate_admin::store_output::{describe_awaited, display_bytes, quote_truncated};
+use quorate_admin::store_output::describe_awaited;
+use quorate_core::quote;
 use quorate_kv::ChangeRequest;
 
 const MAX_COLUMNS: usize = 100;
@@ -179,7 +180,7 @@ fn cells(row: &Row, replicas: &Replicas) -> Vec<String> {
         row.verified.as_ref().map_or_else(|_| "INVALID".to_owned(), u64::to_string),
         row.clock.map_or_else(none, |clock| format!("{:+.1}s", (clock.ms / 100) as f64 / 10.0)),
         status.sync_ms.map_or_else(none, |ms| rounded_span(ms).to_string()),
-        display_bytes(version.as_bytes()),
+        quote::bare_text(version.as_bytes()),
     ]
 }
 
@@ -196,7 +197,7 @@ fn describe_view_change(row: &Row, replicas: &Replicas) -> Option<String> {
     let request = row.answer.as_ref().ok()?.last_view_change.as_ref()?;
     let name = replicas.name(row.id);
     let ago = rounded_span(request.ago_ms);
-    let reason = quote_truncated(request.reason.as_bytes());
+    let reason = quote::text(request.reason.as_bytes());
     Some(format!("{name}: view {}, {ago} ago: {reason}", request.view))
 }
 

@@ -2,10 +2,9 @@
 //!
 //! Each changed key has a line. The operation itself has one unless those say what it was.
 
-use crate::store_output::changes::{
-    change_header, change_line, other_line, quote_exactly, value_text,
-};
+use crate::store_output::changes::{change_header, change_line, other_line, value_text};
 use quorate_core::hex::hex;
+use quorate_core::quote;
 use quorate_core::types::{ClientId, Digest, Seq};
 use quorate_core::wire::Blob;
 use quorate_kv::{
@@ -131,7 +130,7 @@ impl OperationLines<'_> {
         let writes = self.executed.writes.iter().filter(|write| self.is_shown(&write.key));
         let lines = writes.map(|write| {
             let value = write.value.as_ref().map_or("(deleted)".to_owned(), bytes_text);
-            let what = format!("{}  {value}", quote_exactly(&write.key));
+            let what = format!("{}  {value}", quote::cell(&write.key));
             other_line(self.executed.time, self.sender(), &[], &what)
         });
         lines.collect()
@@ -145,9 +144,9 @@ impl OperationLines<'_> {
         let changes = record
             .changes
             .iter()
-            .map(|change| format!("governance: {}", quote_exactly(change.to_string().as_bytes())));
+            .map(|change| format!("governance: {}", quote::cell(change.to_string().as_bytes())));
         let revoked = self.revoked.iter().map(|name| {
-            format!("governance: the client {} was revoked in this batch", quote_exactly(name))
+            format!("governance: the client {} was revoked in this batch", quote::cell(name))
         });
         let line = |what: String| other_line(self.executed.time, self.sender(), approvers, &what);
         changes.chain(revoked).map(line).collect()

@@ -7,7 +7,8 @@
 
 use super::lines::{Authors, changes_by, recorded};
 use super::{AuditError, Verdict};
-use crate::store_output::changes::{change_header, change_line, quote_exactly, value_text};
+use crate::store_output::changes::{change_header, change_line, value_text};
+use quorate_core::quote;
 use quorate_core::types::{Seq, Timestamp};
 use quorate_core::wire::Blob;
 use quorate_kv::{ChangeCause, Item, RecordedChange};
@@ -146,7 +147,7 @@ impl ListAudit {
         let executor = audit.executor()?;
         let data = RawSnapshot::new(executor.state().tree());
         let items = quorate_kv::items_in(&KeyRange::prefix(&prefix), &data);
-        let name = quote_exactly(&prefix);
+        let name = quote::cell(&prefix);
         if items.is_empty() && !self.has_had_keys {
             return Err(AuditError::UnknownPrefix(name));
         }
@@ -185,7 +186,7 @@ impl ListAudit {
             not_proven = not_proven.and(fields! { earlier_changes: BEFORE_RESTORE });
         }
         let line = |item: &Item| {
-            format!("{}  {}", quote_exactly(&item.key), value_text(&recorded(&item.value)))
+            format!("{}  {}", quote::cell(&item.key), value_text(&recorded(&item.value)))
         };
         let keys = items.iter().map(line).collect();
         Ok(Verdict { report: report.answering(verdict + ".", proven, not_proven), keys })

@@ -6,6 +6,7 @@ use comfy_table::{Table, presets::NOTHING};
 use quorate_client::Client;
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::size::Size;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_core::wire::Blob;
@@ -301,7 +302,7 @@ impl Powers {
         let mut prefixes: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
         for Protection { prefix, policy, .. } in self.policies() {
             for party in policy.parties().iter().filter(|party| !self.parties.contains(party)) {
-                prefixes.entry(party).or_default().push(warnings::short_prefix(prefix));
+                prefixes.entry(party).or_default().push(quote::brief_word(prefix));
             }
         }
         prefixes.into_iter().map(|(party, prefixes)| {
@@ -320,7 +321,7 @@ impl Powers {
             format!(
                 "too few parties are left for the {}, so neither the keys under {} nor that policy can ever change",
                 describe::policy(policy),
-                warnings::short_prefix(prefix)
+                quote::brief_word(prefix)
             )
         })
     }

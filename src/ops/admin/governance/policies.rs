@@ -5,6 +5,7 @@ use super::rights::with_right;
 use super::{ArgumentError, GovernanceError, Planner, RefusedError};
 use quorate_core::hex::hex;
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::wire::{self, Blob, List};
 use quorate_message::{Change, ClientChange, CommandRefusal, describe};
 use quorate_state::policy::{MAX_AMENDMENTS, require_settable};
@@ -50,7 +51,7 @@ impl ListedPolicy {
             needed,
             parties: policy.parties().to_vec(),
             since_change: *since,
-            text: [describe::quote(prefix), describe::policy(policy)],
+            text: [quote::word(prefix), describe::policy(policy)],
         }
     }
 }

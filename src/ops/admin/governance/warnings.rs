@@ -3,23 +3,13 @@
 
 use super::consequences::writes_outside;
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::wire::Blob;
-use quorate_message::describe::{self, quote};
+use quorate_message::describe;
 use quorate_message::parameters::Parameter;
 use quorate_message::{Change, ChangeProposal, ClientChange, Parameters};
 use quorate_state::versions::KEY_HISTORY;
 use quorate_state::{KeyRange, Owner, Policy, Right, Rights};
-
-/// Maximum characters of a prefix in a warning. Long warnings would scroll the others out of sight.
-const MAX_PREFIX_CHARACTERS: usize = 48;
-
-/// A prefix in quotes, or its start followed by `...`.
-pub(super) fn short_prefix(prefix: &[u8]) -> String {
-    let fits = |start: &&[u8]| quote(start).len() <= MAX_PREFIX_CHARACTERS;
-    let starts = (0..=prefix.len()).map(|length| &prefix[..length]);
-    let start = starts.take_while(fits).last().unwrap_or_default();
-    if start == prefix { quote(prefix) } else { format!("{}...", quote(start)) }
-}
 
 /// `owner_of` names the owner of an existing client, if that is known.
 pub(super) fn of(
@@ -137,7 +127,7 @@ pub(crate) fn rights_warnings(name: &Name, owner: Option<&Owner>, rights: &Right
 pub(super) fn of_single_party(prefix: &Blob, policy: &Policy, current: &[Name]) -> Vec<String> {
     let Policy::Consent { needed, parties } = policy else { return Vec::new() };
     let able = Vec::from_iter(parties.iter().filter(|party| current.contains(party)).cloned());
-    let prefix = short_prefix(prefix);
+    let prefix = quote::brief_word(prefix);
     let subject = match &able[..] {
         [] => return Vec::new(),
         [only] => only.to_string(),
@@ -158,7 +148,7 @@ pub(super) fn of_single_party(prefix: &Blob, policy: &Policy, current: &[Name]) 
 }
 
 fn of_policy(prefix: &Blob, from: &Policy, to: Option<&Policy>) -> Option<String> {
-    let prefix = short_prefix(prefix);
+    let prefix = quote::brief_word(prefix);
     let before = describe::policy(from);
     let Some(to) = to else {
         return Some(format!(

@@ -2,6 +2,7 @@
 
 use super::runbook::Runbook;
 use super::{Health, HealthCause, HealthVerdict, ReplicaProblem, Row, rounded_span};
+use quorate_core::quote;
 use quorate_core::types::{Committee, ReplicaId};
 use quorate_net::node_status::{DiskProblem, NotReady, ReportedParticipation};
 
@@ -163,7 +164,7 @@ fn describe_repair(id: ReplicaId, problem: ReplicaProblem, health: &Health) -> S
         }
         ReplicaProblem::OtherService => format!(
             "replica {name} runs the service {}, unlike others: start the same binary on all replicas",
-            crate::store_output::quote_truncated(row.service_name().unwrap_or_default().as_bytes())
+            quote::text(row.service_name().unwrap_or_default().as_bytes())
         ),
         ReplicaProblem::WrongId => {
             format!("replica {name} claims to be another replica: {inspect}")

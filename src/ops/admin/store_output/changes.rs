@@ -6,6 +6,7 @@
 
 use quorate_core::hex::hex;
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::types::{Span, Timestamp};
 use quorate_kv::{ChangeAuthor, ChangeCause, HistoryLine, RecordedChange, RecordedValue};
 
@@ -30,7 +31,7 @@ pub fn history_line(line: &HistoryLine) -> String {
 
 pub(crate) fn change_line(change: &RecordedChange, key: Option<&[u8]>) -> String {
     let RecordedChange { revision, time, author, cause, value, is_restored } = change;
-    let mut what = Vec::from_iter(key.map(quote_exactly));
+    let mut what = Vec::from_iter(key.map(quote::cell));
     what.push(value.as_ref().map_or("(deleted)".to_owned(), value_text));
     if *is_restored {
         what.push("(before a RESTORE)".to_owned());
@@ -55,11 +56,6 @@ pub(crate) fn other_line(
 ) -> String {
     let consent = if consent.is_empty() { "-".to_owned() } else { join_names(consent) };
     columns(["-", &time_text(Some(time)), party_text(author), client_text(author), &consent, what])
-}
-
-/// Quotes bytes in ASCII, so that different ones never look the same, or like several columns.
-pub(crate) fn quote_exactly(bytes: &[u8]) -> String {
-    format!("\"{}\"", bytes.escape_ascii()).replace("  ", " \\x20")
 }
 
 fn columns([revision, time, party, client, consent, what]: [&str; 6]) -> String {
@@ -92,7 +88,7 @@ fn join_names(names: &[Name]) -> String {
 
 pub(crate) fn value_text(RecordedValue { digest, size, bytes }: &RecordedValue) -> String {
     match bytes {
-        Some(bytes) => quote_exactly(bytes),
+        Some(bytes) => quote::cell(bytes),
         None => format!("sha256:{} ({size} bytes)", hex(&digest.0)),
     }
 }

@@ -5,7 +5,6 @@ mod events;
 mod json;
 mod listing;
 mod requests;
-mod text;
 
 pub use changes::{change_header, history_line};
 pub use events::PreviousValue;
@@ -13,4 +12,3 @@ pub use json::{EventJson, HistoryJson, ItemJson, KeyJson, ValueJson};
 pub use listing::Listing;
 pub use quorate_client::internal::Writers;
 pub use requests::{DiffLine, ListedRequest, RequestReport, describe_awaited, summarize_request};
-pub use text::{display_bytes, quote_key, quote_truncated};

@@ -1,14 +1,15 @@
 //! Change requests with their diffs. A party approves what it reads here, so nothing is truncated,
 //! and no byte of a key or value can pose as output.
 
-use super::{KeyJson, ValueJson, quote_key};
+use super::{KeyJson, ValueJson};
 use crate::governance::policies::ListedPolicy;
 use quorate_client::internal::{Replaced, Requested};
 use quorate_client::{Error, KeyValueClient};
 use quorate_core::name::Name;
+use quorate_core::quote;
 use quorate_core::types::Timestamp;
 use quorate_kv::{ChangeRequest, Edit, RequestStatus};
-use quorate_message::describe::{names, quote};
+use quorate_message::describe::names;
 use quorate_state::Policy;
 use serde::{Serialize, Serializer};
 use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops};
@@ -99,7 +100,7 @@ pub fn describe_awaited(request: &ChangeRequest) -> String {
 /// An open request in one line.
 pub fn summarize_request(request: &ChangeRequest) -> String {
     let ChangeRequest { proposer, key_count, first_key, .. } = request;
-    let first = quote(first_key);
+    let first = quote::word(first_key);
     let awaited = describe_awaited(request);
     format!("requested by {proposer}; keys: {key_count}, first {first}; waits for {awaited}")
 }
@@ -132,7 +133,7 @@ impl RequestReport {
                 Replaced::Nothing | Replaced::Compacted => &[],
             };
             let new = edit.value.as_deref().unwrap_or_default();
-            let title = format!("{} {}", verb(edit, replaced), quote(&edit.key));
+            let title = format!("{} {}", verb(edit, replaced), quote::word(&edit.key));
             (title, diff(old, new))
         })
     }
@@ -149,7 +150,7 @@ impl RequestReport {
     fn write_summary(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "\nThe same edits in short:")?;
         for (edit, replaced) in &self.edits {
-            write!(out, "  {} {}", verb(edit, replaced), quote_key(&edit.key))?;
+            write!(out, "  {} {}", verb(edit, replaced), quote::key(&edit.key))?;
             if let Some(value) = &edit.value {
                 write!(out, ", new length {}", value.len())?;
             }
