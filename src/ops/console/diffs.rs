@@ -49,8 +49,7 @@ pub(super) fn describe_edit(title: String, lines: &[DiffLine]) -> Diff {
 
 /// The lines of `proposal show`. A change that names the previous value shows both.
 pub(super) fn describe_change(change: &Change) -> Diff {
-    let text = change.to_string();
-    let mut parts = text.split("; ").map(str::to_owned);
+    let mut parts = change.clauses().into_iter().map(|clause| clause.text);
     let mut title = parts.next().unwrap_or_default();
     let lines: Vec<(LineKind, String)> = match change {
         Change::SetParameters { from, to } => {
@@ -69,8 +68,8 @@ pub(super) fn describe_change(change: &Change) -> Diff {
             change
                 .removed()
                 .into_iter()
-                .map(|right| (LineKind::Remove, right))
-                .chain(change.added().into_iter().map(|right| (LineKind::Add, right)))
+                .map(|right| (LineKind::Remove, right.text))
+                .chain(change.added().into_iter().map(|right| (LineKind::Add, right.text)))
                 .collect()
         }
         Change::SetPolicy { .. } => {

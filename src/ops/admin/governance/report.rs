@@ -6,8 +6,9 @@ use super::rights::{self, RightsChange};
 use super::{Consequences, Powers, RefusedError, warnings};
 use quorate_config::ClusterFile;
 use quorate_core::name::Name;
+use quorate_core::quote::CUT;
 use quorate_core::types::Timestamp;
-use quorate_message::describe::{self, names};
+use quorate_message::describe::{self, Clause, ClauseKind, names};
 use quorate_message::parameters::for_key_renewal;
 use quorate_message::{
     AdminVerdict, Applied, Change, ChangeProposal, ProposalStanding, ProposalStatus, SignedProposal,
@@ -22,12 +23,6 @@ const SCREEN_COLUMNS: usize = 80;
 
 /// Maximum length of a line in that repetition, and in a list.
 const SHORT_LINE_BYTES: usize = 160;
-
-/// Maximum length of a quotation in a line that is longer than that.
-const SHORT_QUOTE_BYTES: usize = 48;
-
-/// Marks where something was left out.
-const CUT: &str = "...";
 
 /// A proposal, with what is known about it.
 #[derive(Debug)]
@@ -119,10 +114,7 @@ impl ProposalReport {
 
     /// One short line for each change. A list shows these, so that no proposal can hide the others.
     pub fn titles(&self) -> Vec<String> {
-        let title = |change: &Change| {
-            let text = change.to_string();
-            truncated(text.split("; ").next().unwrap_or_default())
-        };
+        let title = |change: &Change| truncated(short_text(&change.clauses()[0]));
         self.proposal.changes.iter().map(title).collect()
     }
 
@@ -137,10 +129,7 @@ impl ProposalReport {
         let of_rights = Vec::from_iter(changes.iter().filter_map(RightsChange::of));
         let others = || changes.iter().filter(|change| RightsChange::of(change).is_none());
         for change in others() {
-            text += &format!(
-                "  {}\n",
-                change.to_string().replace("; ", "\n    ").replace(", may ", ",\n      may ")
-            );
+            text += &format!("  {}\n", in_full(change));
             if let Change::SetPolicy { from: Some(policy @ Policy::Consent { .. }), .. } = change {
                 text +=
                     &format!("    the approvals must include the {}\n", describe::policy(policy));
@@ -327,37 +316,33 @@ fn count_rows(text: &str) -> usize {
     text.lines().map(|line| line.len().div_ceil(SCREEN_COLUMNS).max(1)).sum()
 }
 
-/// A change with all its facts and rights, each on a line of its own. Only quotations are cut.
-fn shortened(change: &Change) -> String {
-    let text = change.to_string();
-    if matches!(change, Change::SetParameters { .. }) {
-        return text;
-    }
-    Vec::from_iter(text.replace(", may ", "; may ").split("; ").map(with_short_quotes))
-        .join("\n    ")
+/// A change with each fact on a line of its own, and further rights indented below the first one.
+fn in_full(change: &Change) -> String {
+    let separator = |kind| match kind {
+        ClauseKind::Fact => "\n    ",
+        ClauseKind::Right { .. } => ",\n      ",
+        ClauseKind::Limit => ", ",
+    };
+    describe::join(&change.clauses(), |clause| &clause.text, separator)
 }
 
-/// Cuts the quotations in a long line, so that no text of the proposer's choice can displace what follows it. A
-/// description has no space within quotes.
-fn with_short_quotes(line: &str) -> String {
-    if line.len() <= SHORT_LINE_BYTES {
-        return line.to_owned();
-    }
-    let shorten = |word: &str| match word.split_at_checked(SHORT_QUOTE_BYTES) {
-        Some((start, rest)) if word.starts_with('"') && rest.len() > "\",".len() => {
-            format!("{start}{CUT}")
-        }
-        _ => word.to_owned(),
-    };
-    Vec::from_iter(line.split(' ').map(shorten)).join(" ")
+/// A change with all its facts and rights, each on a line of its own. Only quotations are cut.
+fn shortened(change: &Change) -> String {
+    let separator = |kind| if kind == ClauseKind::Limit { ", " } else { "\n    " };
+    describe::join(&change.clauses(), short_text, separator)
+}
+
+/// Cuts the quotations in a long clause, so that no text of the proposer's choice can displace what
+/// follows it.
+fn short_text(clause: &Clause) -> &str {
+    if clause.text.len() <= SHORT_LINE_BYTES { &clause.text } else { &clause.brief }
 }
 
 /// A change of rights in one line, which begins with what gives the most power.
 fn rights_in_short(change: &RightsChange<'_>) -> String {
     let mut added = change.added();
-    let is_write = |right: &str| right.split(' ').any(|word| word == "write");
     // An attacker could put harmless rights first, but a right to more keys has a shorter prefix.
-    added.sort_by_key(|right| (!is_write(right), right.len()));
+    added.sort_by_key(|right| (right.kind != ClauseKind::Right { writes: true }, right.text.len()));
     let removed = change.removed();
     let mut line = format!(
         "change the rights of client {}: remove {}, add {}",
@@ -365,20 +350,19 @@ fn rights_in_short(change: &RightsChange<'_>) -> String {
         removed.len(),
         added.len()
     );
-    if !added.is_empty() {
-        line += &format!(": {}", added.join(", "));
-    }
-    if !removed.is_empty() {
-        line += &format!("; no longer: {}", removed.join(", "));
+    for (words, rights) in [(": ", &added), ("; no longer: ", &removed)] {
+        if !rights.is_empty() {
+            line += words;
+            line += &describe::join(rights, |right| &right.brief, |_| ", ");
+        }
     }
     truncated(&line)
 }
 
 fn truncated(line: &str) -> String {
-    let line = with_short_quotes(line);
     match line.split_at_checked(SHORT_LINE_BYTES) {
         Some((start, rest)) if !rest.is_empty() => format!("{start} {CUT}"),
-        _ => line,
+        _ => line.to_owned(),
     }
 }
 

@@ -5,7 +5,8 @@
 //! difference.
 
 use quorate_core::name::Name;
-use quorate_message::{Change, ClientChange, describe};
+use quorate_message::describe::{self, Clause};
+use quorate_message::{Change, ClientChange};
 use quorate_state::{Right, Rights, Touched};
 
 /// The rights with one more. They stay the same if they allow all of it already.
@@ -43,17 +44,17 @@ impl<'a> RightsChange<'a> {
     }
 
     /// The rights and limits that end.
-    pub fn removed(&self) -> Vec<String> {
+    pub fn removed(&self) -> Vec<Clause> {
         only_in(self.from, self.to)
     }
 
     /// The rights and limits that begin.
-    pub fn added(&self) -> Vec<String> {
+    pub fn added(&self) -> Vec<Clause> {
         only_in(self.to, self.from)
     }
 }
 
-fn only_in(rights: &Rights, other: &Rights) -> Vec<String> {
+fn only_in(rights: &Rights, other: &Rights) -> Vec<Clause> {
     let others = describe::each_right(other);
     let mut all = describe::each_right(rights);
     all.retain(|right| !others.contains(right));
@@ -73,8 +74,8 @@ pub(super) fn table(changes: &[RightsChange<'_>]) -> Vec<String> {
         let client = change.client.as_str();
         let removed = change.removed();
         let added = change.added();
-        rows.extend(removed.iter().map(|right| row(client, "remove", right)));
-        rows.extend(added.iter().map(|right| row(client, "add", right)));
+        rows.extend(removed.iter().map(|right| row(client, "remove", &right.text)));
+        rows.extend(added.iter().map(|right| row(client, "add", &right.text)));
         if removed.is_empty() && added.is_empty() {
             rows.push(row(client, "add", "nothing"));
         }
@@ -109,7 +110,8 @@ mod tests {
     fn difference_includes_the_quota_that_all_rights_lift() {
         let client = "acme".parse().expect("a name");
         let change = RightsChange { client: &client, from: &rights("r:"), to: &rights("r: rw:") };
-        assert_eq!(change.removed(), ["shares its party's quota"]);
-        assert_eq!(change.added(), ["may read and write all keys", "no quota"]);
+        let texts = |all: Vec<Clause>| Vec::from_iter(all.into_iter().map(|clause| clause.text));
+        assert_eq!(texts(change.removed()), ["shares its party's quota"]);
+        assert_eq!(texts(change.added()), ["may read and write all keys", "no quota"]);
     }
 }
