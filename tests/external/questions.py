@@ -154,7 +154,7 @@ def collect_receipts(cluster):
     made["revocation"] = of("acme", "consent approve 2")
     of("acme", "consent request --put signers/eve yes")
     of("bolt", "consent approve 3")
-    granted = json.loads(quorate(f"consent show 1 -o json {cluster.client_options()}"))["revision"]
+    granted = json.loads(quorate(f"consent show 1 -o json {cluster.client_options()}"))["executed_at"]
 
     by_payments = "bp/config/bolt-payments.toml"
     return made | {

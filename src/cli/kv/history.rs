@@ -5,10 +5,9 @@ use crate::Failure;
 use crate::globals::Globals;
 use crate::output::{Output, Reader, print};
 use clap::Args;
-use quorate_admin::store_output::{change_header, history_line};
+use quorate_admin::store_output::{change_header, history_line, history_record};
 use quorate_client::{Error, KeyValueClient};
 use quorate_kv::{HistoryLine, HistoryPage, HistoryQuery, KvOperation, KvOutcome, KvRefusal};
-use quorate_receipt::Describe;
 use quorate_state::Denial;
 use serde::Serialize;
 use std::fmt;
@@ -111,7 +110,7 @@ fn print_header(output: Output) -> Result<(), Failure> {
 
 fn print_lines(output: Output, page: &HistoryPage) -> Result<Reader, Failure> {
     for line in &page.lines {
-        if output.stream(&history_line(line), &line.describe())? == Reader::Closed {
+        if output.stream(&history_line(line), &history_record(line))? == Reader::Closed {
             return Ok(Reader::Closed);
         }
     }

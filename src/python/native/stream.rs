@@ -27,12 +27,10 @@ impl StreamKind {
     /// Cancel-safe.
     async fn next(&mut self) -> Result<Option<Outcome>, Error> {
         Ok(match self {
-            StreamKind::Items(items) => {
-                items.next().await?.map(|item| Outcome::of_item(Some(item)))
-            }
-            StreamKind::Changes(watch) => Some(Outcome::of_event(watch.next().await?)),
-            StreamKind::Requests(requests) => requests.next().await?.map(Outcome::of_request),
-            StreamKind::WaitingRequests(watch) => Some(Outcome::of_request(watch.next().await?)),
+            StreamKind::Items(items) => items.next().await?.map(Outcome::of),
+            StreamKind::Changes(watch) => Some(Outcome::of(watch.next().await?)),
+            StreamKind::Requests(requests) => requests.next().await?.map(Outcome::of),
+            StreamKind::WaitingRequests(watch) => Some(Outcome::of(watch.next().await?)),
             StreamKind::Failed(error) => return Err(error.clone()),
             StreamKind::Closed => None,
         })

@@ -98,8 +98,12 @@ class ChangeRequest:
     number: int
     status: Literal["open", "executed", "withdrawn", "rejected", "stale", "superseded"]
     proposer: str
+    time: datetime
+    """When it was proposed, by the agreed time."""
     consents: list[str]
     withdrawn: list[str]
+    awaited: list[str]
+    """The parties that can still consent, if it is open."""
     executed_at: int | None
     """The revision of its edits."""
     edits: list[Edit]
@@ -118,7 +122,7 @@ class Change:
     """The client that made it, or gave the last consent; None if a lease has expired."""
     party: str | None
     """The party of that client, if it has one."""
-    cause: Literal["alone", "consent", "program", "amendment", "expiry", "revocation", "unknown"]
+    cause: Literal["alone", "consent", "amendment", "expiry", "revocation", "unknown"]
     """It is unknown for a change that was compacted, or made before protocol version 4."""
     consent: list[str]
     """The parties that are known to have consented. The first one proposed it."""
@@ -181,7 +185,8 @@ def to_history_line(fields: Any) -> Change | Gap:
 
 def to_request(fields: Any, receipt: bytes = b"") -> ChangeRequest:
     edits = [Edit(**edit) for edit in fields.pop("edits")]
-    return ChangeRequest(**fields, edits=edits, receipt=receipt)
+    time = to_time(fields.pop("time"))
+    return ChangeRequest(**fields, time=time, edits=edits, receipt=receipt)
 
 
 def to_time(microseconds: int) -> datetime:

@@ -139,7 +139,17 @@ impl RequestStatus {
             raw::RequestStatus::Rejected => RequestStatus::Rejected,
             raw::RequestStatus::Stale => RequestStatus::Stale,
             raw::RequestStatus::Superseded => RequestStatus::Superseded,
-            _ => quorate_core::unknown_variant(),
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            RequestStatus::Open => "open",
+            RequestStatus::Executed => "executed",
+            RequestStatus::Withdrawn => "withdrawn",
+            RequestStatus::Rejected => "rejected",
+            RequestStatus::Stale => "stale",
+            RequestStatus::Superseded => "superseded",
         }
     }
 }

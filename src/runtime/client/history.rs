@@ -126,7 +126,7 @@ pub struct Change {
 }
 
 impl Change {
-    fn new(change: &RecordedChange) -> Change {
+    pub(crate) fn new(change: &RecordedChange) -> Change {
         let author = change.author.as_ref();
         let value = change.value.as_ref();
         Change {
@@ -173,7 +173,17 @@ impl Cause {
             ChangeCause::Expiry => Cause::Expiry,
             ChangeCause::Revocation => Cause::Revocation,
             ChangeCause::Program | ChangeCause::Unknown => Cause::Unknown,
-            _ => quorate_core::unknown_variant(),
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Cause::Alone => "alone",
+            Cause::Consent => "consent",
+            Cause::Amendment => "amendment",
+            Cause::Expiry => "expiry",
+            Cause::Revocation => "revocation",
+            Cause::Unknown => "unknown",
         }
     }
 }

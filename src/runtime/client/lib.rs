@@ -95,6 +95,7 @@ mod ledger;
 mod metrics;
 mod own_id;
 mod raw;
+mod record;
 mod request_watch;
 mod results;
 mod subscriptions;
@@ -151,6 +152,7 @@ pub mod internal {
     pub use crate::raw::{
         Executed, RangePage, RangeRead, RawReceipted, ReadMode, Replaced, Requested,
     };
+    pub use crate::record::{Field, Record};
     pub use crate::survey::{ClockOffset, NoResponse, Responses, Survey, TraceReader};
     pub use crate::survey::{is_refused, party_bytes};
     pub use crate::writers::Writers;

@@ -130,7 +130,8 @@ pub struct Event {
 }
 
 impl Event {
-    pub(crate) fn new(event: raw::Event, writers: &Writers) -> Event {
+    #[doc(hidden)]
+    pub fn new(event: raw::Event, writers: &Writers) -> Event {
         Event {
             key: bytes_of(event.key),
             item: event.item.map(|item| Item::new(item, writers)),

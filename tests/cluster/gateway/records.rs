@@ -62,7 +62,7 @@ fn parties_change_a_record_only_together() {
     assert_eq!(
         processes.json(
             "consent request --put deal/fee 100 --put deal/term 1y --receipt proposed.receipt"
-        )["waits_for"],
+        )["awaited"],
         json!(["bolt"])
     );
     assert_has(&processes.expect(0, "consent list"), &["no change request waits"]);
@@ -476,7 +476,7 @@ fn program_consents_through_its_gateway() {
     assert_eq!(propose(json!({ "key": base64("deal/a"), "value": "", "replaces": 9 })).0, 409);
     as_bolt(&cluster, 0, "consent request --put deal/a 1");
     assert_eq!(
-        post(address, "consent/list", &json!({})).1["requests"][0]["waits_for"],
+        post(address, "consent/list", &json!({})).1["requests"][0]["awaited"],
         json!(["admin-0"])
     );
     assert_eq!(post(address, "consent/approve", &json!({ "number": 1 })).1["status"], "executed");

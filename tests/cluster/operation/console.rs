@@ -205,7 +205,7 @@ fn check_data(console: &Console) {
     let deletions: Vec<bool> = entries(history).map(|change| change["type"] == "delete").collect();
     assert_eq!(deletions, [false, false, true, false]);
     assert_eq!(
-        (&history[1]["value_hex"], &history[2]["client_name"]),
+        (&history[1]["value_hex"], &history[2]["writer"]),
         (&json!("ff"), &json!("client-1"))
     );
 

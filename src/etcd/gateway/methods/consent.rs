@@ -47,7 +47,7 @@ struct RequestedEdit {
     key: Base64,
     value: Option<Base64>,
     #[serde(default)]
-    delete: bool,
+    is_deleted: bool,
     replaces: Option<u64>,
 }
 
@@ -63,7 +63,7 @@ struct Numbered {
 struct ShownEdit {
     key: Base64,
     value: Option<Base64>,
-    delete: bool,
+    is_deleted: bool,
     replaces: Option<u64>,
     previous: Option<Base64>,
 }
@@ -72,11 +72,11 @@ impl TryFrom<RequestedEdit> for Edit {
     type Error = Status;
 
     fn try_from(
-        RequestedEdit { key, value, delete, replaces }: RequestedEdit,
+        RequestedEdit { key, value, is_deleted, replaces }: RequestedEdit,
     ) -> Result<Edit, Status> {
-        if value.is_some() == delete {
+        if value.is_some() == is_deleted {
             return Err(Status::invalid_argument(
-                "an edit needs either \"value\" or \"delete\": true",
+                "an edit needs either \"value\" or \"is_deleted\": true",
             ));
         }
         Ok(Edit { key: key.0, value: value.map(|value| value.0), replaces })
@@ -143,7 +143,7 @@ fn show(RequestReport { request, edits }: &RequestReport) -> Value {
     let edits = edits.iter().map(|(edit, replaced)| ShownEdit {
         key: Base64(edit.key.clone()),
         value: edit.value.clone().map(Base64),
-        delete: edit.value.is_none(),
+        is_deleted: edit.value.is_none(),
         replaces: edit.replaces,
         previous: if let Replaced::Value(old) = replaced {
             Some(Base64(old.clone()))

@@ -4,6 +4,7 @@ use super::receipts::{Reply, not_null, with_receipt};
 use crate::server::json::{self, Base64};
 use crate::{Gateway, errors};
 use quorate_admin::store_output::HistoryJson;
+use quorate_client::internal::Field;
 use quorate_kv::{HistoryPage, HistoryQuery, KvOperation, KvOutcome};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -40,13 +41,13 @@ pub(super) async fn call(gateway: &Gateway, body: &[u8]) -> Result<Reply, Status
 
 /// The lines of `quorate history -o json`, but with values in base64, as in all our methods.
 fn show(query: &HistoryQuery, page: &HistoryPage) -> Value {
-    let mut shown = json!(HistoryJson::new(query, page));
-    for (index, line) in page.lines.iter().enumerate() {
-        let bytes = line.change().and_then(|change| change.value.as_ref()?.bytes.clone());
-        if let (Some(bytes), Some(fields)) = (bytes, shown["lines"][index].as_object_mut()) {
-            fields.remove("value_hex");
-            fields.insert("value".to_owned(), json!(Base64(bytes)));
-        }
+    let history = HistoryJson::new(query, page);
+    let mut shown = json!(history);
+    for (index, line) in history.lines.iter().enumerate() {
+        shown["lines"][index] = Value::from_iter(line.0.iter().map(|(name, field)| match field {
+            Field::Bytes(Some(bytes)) => (*name, json!(Base64(bytes[..].into()))),
+            other => (*name, json!(other)),
+        }));
     }
     shown
 }

@@ -144,7 +144,7 @@ async fn read(gateway: &Gateway, range: Range) -> Result<Reply, Status> {
     let items = reply.result.as_mut().ok().and_then(|body| body.get_mut("kvs")?.as_array_mut());
     for (item, client) in items.into_iter().flatten().zip(clients) {
         item["writer"] = json!(writers.name(Some(client)));
-        item["owner"] = json!(writers.party(client));
+        item["party"] = json!(writers.party(client));
     }
     Ok(reply)
 }

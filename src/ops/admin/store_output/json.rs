@@ -3,10 +3,10 @@
 //! Bytes appear twice: as `NAME`, which is null unless they are UTF-8, and as `NAME_hex`.
 
 use super::Writers;
+use quorate_client::internal::{Field, Record};
 use quorate_core::hex::hex;
 use quorate_core::types::ClientId;
-use quorate_kv::{Event, HistoryPage, HistoryQuery, Item, LeaseId};
-use quorate_receipt::{Describe, FieldValue};
+use quorate_kv::{Event, HistoryLine, HistoryPage, HistoryQuery, Item, LeaseId};
 use serde::Serialize;
 
 #[derive(Default, Serialize)]
@@ -47,31 +47,18 @@ impl ValueJson {
     }
 }
 
-#[derive(Serialize)]
-struct WriterJson {
-    writer: Option<String>,
-    writer_id: Option<ClientId>,
-}
-
-impl WriterJson {
-    fn new(writer_id: Option<ClientId>, writers: &Writers) -> WriterJson {
-        WriterJson { writer: writer_id.map(|id| writers.name(Some(id))), writer_id }
-    }
+/// Looking up a writer's name can take a request, so these fields are present only on demand.
+fn with_writer_if(is_wanted: bool, record: Record) -> Record {
+    if is_wanted { record } else { record.without(&["writer", "party"]) }
 }
 
 /// A key with its value. The fields of the writer are present only if [`Writers`] are given.
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 pub struct ItemJson {
     #[serde(flatten)]
-    key: KeyJson,
+    item: Record,
     #[serde(flatten)]
     value: ValueJson,
-    created: Option<u64>,
-    modified: Option<u64>,
-    version: Option<u64>,
-    lease: Option<LeaseId>,
-    #[serde(flatten)]
-    writer: Option<WriterJson>,
 }
 
 impl ItemJson {
@@ -81,28 +68,37 @@ impl ItemJson {
 
     /// An item with at most the first `limit` bytes of its value.
     pub fn truncated(item: &Item, writers: Option<&Writers>, limit: usize) -> ItemJson {
+        let named = quorate_client::Item::new(item.clone(), writers.unwrap_or(&Writers::default()));
         ItemJson {
-            key: KeyJson::new(&item.key),
+            item: with_writer_if(writers.is_some(), Record::from(named).without(&["value"])),
             value: ValueJson::truncated(&item.value, limit),
-            created: Some(item.created),
-            modified: Some(item.modified),
-            version: Some(item.version),
-            lease: (item.lease != LeaseId::NONE).then_some(item.lease),
-            writer: writers.map(|writers| WriterJson::new(Some(item.writer), writers)),
         }
     }
 
     /// A key that does not exist: all other fields are null.
     pub fn absent(key: &[u8], writers: Option<&Writers>) -> ItemJson {
-        let writer = writers.map(|writers| WriterJson::new(None, writers));
-        ItemJson { key: KeyJson::new(key), writer, ..ItemJson::default() }
+        let empty = Item {
+            key: key.into(),
+            value: Default::default(),
+            created: 0,
+            modified: 0,
+            version: 0,
+            lease: LeaseId::NONE,
+            writer: ClientId::NONE,
+        };
+        let mut item = ItemJson::new(&empty, writers).item;
+        for (_, field) in item.0.iter_mut().filter(|(name, _)| *name != "key") {
+            *field = Field::Null;
+        }
+        ItemJson { item, value: ValueJson::default() }
     }
 }
 
 /// A change: its revision, and the key after it. The writer is null if a lease expired.
 #[derive(Serialize)]
 pub struct EventJson {
-    revision: u64,
+    #[serde(flatten)]
+    event: Record,
     #[serde(flatten)]
     item: ItemJson,
 }
@@ -118,18 +114,30 @@ impl EventJson {
             Some(item) => ItemJson::truncated(item, None, limit),
             None => ItemJson::absent(&event.key, None),
         };
-        let writer = writers.map(|writers| WriterJson::new(event.writer, writers));
-        EventJson { revision: event.revision, item: ItemJson { writer, ..item } }
+        let named =
+            quorate_client::Event::new(event.clone(), writers.unwrap_or(&Writers::default()));
+        let event = Record::from(named).without(&["key", "item"]);
+        EventJson { event: with_writer_if(writers.is_some(), event), item }
     }
 }
 
-/// A page of a key's history, as the report on its receipt shows it.
+/// A change or a gap in the history of a key. Its `type` says which of them it is.
+pub fn history_record(line: &HistoryLine) -> Record {
+    let kind = match line.change() {
+        Some(change) if change.value.is_some() => "put",
+        Some(_) => "delete",
+        None => "gap",
+    };
+    Record::from(line).with("type", kind)
+}
+
+/// A page of a key's history.
 #[derive(Serialize)]
 pub struct HistoryJson {
     present_revision: Option<u64>,
     is_complete: bool,
     is_cluster_restored: bool,
-    lines: FieldValue,
+    pub lines: Vec<Record>,
     omitted_through_revision: Option<u64>,
 }
 
@@ -139,7 +147,7 @@ impl HistoryJson {
             present_revision: page.present,
             is_complete: page.is_complete(query),
             is_cluster_restored: page.is_cluster_restored,
-            lines: page.lines.describe(),
+            lines: page.lines.iter().map(history_record).collect(),
             omitted_through_revision: page.next,
         }
     }

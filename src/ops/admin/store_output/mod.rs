@@ -8,7 +8,7 @@ mod requests;
 
 pub use changes::{change_header, history_line};
 pub use events::PreviousValue;
-pub use json::{EventJson, HistoryJson, ItemJson, KeyJson, ValueJson};
+pub use json::{EventJson, HistoryJson, ItemJson, KeyJson, ValueJson, history_record};
 pub use listing::Listing;
 pub use quorate_client::internal::Writers;
 pub use requests::{DiffLine, ListedRequest, RequestReport, describe_awaited, summarize_request};

@@ -3,11 +3,9 @@
 
 use super::{KeyJson, ValueJson};
 use crate::governance::policies::ListedPolicy;
-use quorate_client::internal::{Replaced, Requested};
+use quorate_client::internal::{Record, Replaced, Requested};
 use quorate_client::{Error, KeyValueClient};
-use quorate_core::name::Name;
 use quorate_core::quote;
-use quorate_core::types::Timestamp;
 use quorate_kv::{ChangeRequest, Edit, RequestStatus};
 use quorate_message::describe::names;
 use quorate_state::Policy;
@@ -46,35 +44,19 @@ impl fmt::Display for DiffLine {
 /// A request without its edits.
 #[derive(Serialize)]
 pub struct ListedRequest {
-    pub number: u64,
-    pub status: &'static str,
-    /// The revision at which it was executed.
-    pub revision: Option<u64>,
-    pub policy: ListedPolicy,
-    pub proposer: Name,
-    pub time: Timestamp,
-    pub approved_by: Vec<Name>,
-    pub withdrawn_by: Vec<Name>,
-    pub waits_for: Vec<Name>,
-    pub key_count: u32,
+    #[serde(flatten)]
+    request: Record,
+    policy: ListedPolicy,
+    key_count: u32,
 }
 
 impl ListedRequest {
     pub fn new(request: &ChangeRequest) -> ListedRequest {
+        let requested = Requested { request: request.clone(), edits: Vec::new() };
         ListedRequest {
-            number: request.number,
-            status: request.status.name(),
-            revision: if let RequestStatus::Executed(at) = request.status {
-                Some(at)
-            } else {
-                None
-            },
+            request: Record::from(quorate_client::ChangeRequest::new(requested))
+                .without(&["edits"]),
             policy: ListedPolicy::new(&request.protection),
-            proposer: request.proposer.clone(),
-            time: request.time,
-            approved_by: request.approvers(),
-            withdrawn_by: request.withdrawn.to_vec(),
-            waits_for: request.awaited(),
             key_count: request.key_count,
         }
     }
@@ -219,9 +201,8 @@ fn wrap(sign: char, line: &[u8]) -> Vec<DiffLine> {
 
 impl fmt::Display for RequestReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let listed = ListedRequest::new(&self.request);
-        let ListedRequest { number, proposer, time, .. } = &listed;
-        let [prefix, policy] = &listed.policy.text;
+        let ChangeRequest { number, proposer, time, protection, withdrawn, .. } = &self.request;
+        let [prefix, policy] = ListedPolicy::new(protection).text;
         writeln!(out, "Change request {number}, requested by {proposer} at {}", time.rounded())?;
         writeln!(out, "keys under {prefix} need the {policy}")?;
         let mut rows = 0;
@@ -233,9 +214,9 @@ impl fmt::Display for RequestReport {
         if rows > SCREEN_ROWS {
             self.write_summary(out)?;
         }
-        writeln!(out, "\napproved by {}", names(&listed.approved_by))?;
-        if !listed.withdrawn_by.is_empty() {
-            writeln!(out, "withdrawn by {}", names(&listed.withdrawn_by))?;
+        writeln!(out, "\napproved by {}", names(&self.request.approvers()))?;
+        if !withdrawn.is_empty() {
+            writeln!(out, "withdrawn by {}", names(withdrawn))?;
         }
         match self.request.status {
             RequestStatus::Open => {

@@ -163,7 +163,7 @@ function keyReader(key, signal) {
 
 function recordedValue({ type, value, value_hex: hex, sha256, size }) {
   if (type === 'delete') return pill('idle', 'deleted');
-  if (hex === undefined) return h('span.escape', { title: `SHA-256 ${sha256}, ${plural(size, 'byte')}` }, `sha256:${sha256}`);
+  if (hex === null) return h('span.escape', { title: `SHA-256 ${sha256}, ${plural(size, 'byte')}` }, `sha256:${sha256}`);
   return bytes({ text: value, hex, bytes: size });
 }
 
@@ -177,8 +177,8 @@ function historyRow(line) {
   return h('tr', { 'data-key': line.revision },
     h('td', h('div', number(line.revision), ' ', line.is_restored && pill('warn', 'restored')), h('div.muted', time)),
     h('td', h('div.clip', recordedValue(line))),
-    h('td', h('div.clip', line.party ?? '–'), h('div.clip.muted', line.client_name ?? '–')),
-    h('td', line.consent?.join(', ') ?? pill('idle', line.cause)));
+    h('td', h('div.clip', line.party ?? '–'), h('div.clip.muted', line.writer ?? '–')),
+    h('td', line.consent.join(', ') || pill('idle', line.cause)));
 }
 
 function historyTable({ refusal, lines, omitted_through_revision: omitted, is_cluster_restored: isRestored }) {
