@@ -46,12 +46,10 @@ pub enum SourceJson {
 }
 
 impl From<&ReadSource> for SourceJson {
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn from(source: &ReadSource) -> SourceJson {
         match source {
             ReadSource::Quorum { changed } => SourceJson::Quorum { changed: *changed },
             ReadSource::Ordered { seq } => SourceJson::Ordered { seq: *seq },
-            _ => quorate_core::unknown_variant(),
         }
     }
 }

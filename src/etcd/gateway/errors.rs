@@ -130,7 +130,6 @@ pub(super) fn pause_of(refusal: &KvRefusal) -> Option<Duration> {
     Some(Duration::from_millis(retry_after.0.div_ceil(1_000)))
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn of_refusal(refusal: &KvRefusal) -> Status {
     match refusal {
         KvRefusal::KeyEmpty => empty_key(),
@@ -158,7 +157,6 @@ fn of_refusal(refusal: &KvRefusal) -> Status {
         | KvRefusal::WriteAsQuery
         | KvRefusal::Nesting
         | KvRefusal::Program(_) => Status::internal(refusal.to_string()),
-        _ => quorate_core::unknown_variant(),
     }
 }
 
@@ -181,7 +179,6 @@ fn of_denial(denial: &Denial, refusal: &KvRefusal) -> Status {
 }
 
 /// etcd has no policies, so no client expects an exact text.
-#[deny(clippy::wildcard_enum_match_arm)]
 fn of_policy(error: &PolicyError) -> Status {
     let code = match error {
         PolicyError::WriteOnce { .. }
@@ -199,7 +196,6 @@ fn of_policy(error: &PolicyError) -> Status {
         PolicyError::Modified { .. }
         | PolicyError::Closed { .. }
         | PolicyError::Withdrawn { .. } => Code::Aborted,
-        _ => quorate_core::unknown_variant(),
     };
     Status::new(code, error.to_string())
 }

@@ -58,14 +58,12 @@ impl Blob {
     }
 
     /// Takes over a buffer without copying it, also if it has much unused capacity.
-    #[doc(hidden)]
     pub fn from_buffer(buffer: Vec<u8>) -> Blob {
         let range = 0..buffer.len();
         Blob(Storage::Shared(Arc::new(Part { buffer: Arc::new(buffer), range })))
     }
 
     /// Runs `work`. A blob that it makes from nearly all of these bytes shares their buffer.
-    #[doc(hidden)]
     pub fn lend<T>(&self, work: impl FnOnce() -> T) -> T {
         /// Ends the loan, also if the meter stops a service by unwinding.
         struct Loan {

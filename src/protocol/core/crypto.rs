@@ -139,7 +139,6 @@ impl std::str::FromStr for ClusterId {
 
 impl ClusterId {
     /// The domain of the signatures of clients and admins, and of the votes of epoch 0.
-    #[doc(hidden)]
     pub fn domain(self) -> SigningDomain {
         SigningDomain(self.0)
     }

@@ -27,13 +27,11 @@ pub struct NameError(String);
 
 impl Name {
     /// A default name, such as `replica-3`.
-    #[doc(hidden)]
     pub fn numbered(role: &'static str, number: impl Into<u64>) -> Name {
         format!("{role}-{}", number.into()).parse().expect("roles are short lowercase words")
     }
 
     /// The first `count` default names of a role.
-    #[doc(hidden)]
     pub fn sequence(role: &'static str, count: usize) -> List<Name> {
         (0..count as u64).map(|number| Name::numbered(role, number)).collect()
     }
@@ -43,14 +41,12 @@ impl Name {
     }
 
     /// The name as a client's record stores it.
-    #[doc(hidden)]
     pub fn to_blob(&self) -> Blob {
         self.as_str().into()
     }
 
     /// How messages refer to the replica with this name: `replica 2 (cora)`. A default name is
     /// omitted.
-    #[doc(hidden)]
     pub fn label(&self, replica: ReplicaId) -> String {
         if *self == Name::numbered("replica", replica.0) {
             format!("replica {replica}")

@@ -139,8 +139,6 @@ impl Epoch {
     }
 }
 
-// Only the protocol computes with sequence numbers; the client exports the type.
-#[doc(hidden)]
 impl Seq {
     /// The state before the first batch.
     pub const GENESIS: Seq = Seq(0);
@@ -177,7 +175,6 @@ impl RequestNumber {
     }
 }
 
-#[doc(hidden)]
 impl Timestamp {
     /// This much earlier, but not before the Unix epoch.
     pub fn minus(self, span: Span) -> Timestamp {

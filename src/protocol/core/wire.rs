@@ -39,7 +39,6 @@ const CONFIGURATION: bincode::config::Configuration<
 
 /// A type that can be encoded and decoded.
 pub trait Wire: Encode + Decode<()> {}
-#[doc(hidden)]
 impl<T: Encode + Decode<()>> Wire for T {}
 
 /// Whether a message may overtake others on its connection (TR-1).

@@ -76,12 +76,10 @@ pub fn key_of(write: &KeyWrite) -> Option<&[u8]> {
 
 /// The changes of the store's keys among the writes of one executed operation, in the order of
 /// their keys.
-#[deny(clippy::wildcard_enum_match_arm)]
 pub fn events_of(cause: &StepCause, writes: &[KeyWrite]) -> Vec<Event> {
     let writer = match cause {
         StepCause::Request { client, .. } => Some(*client),
         StepCause::Expiry { .. } => None,
-        _ => quorate_core::unknown_variant(),
     };
     let summary = writes
         .iter()

@@ -115,7 +115,6 @@ pub enum LeaseOperation {
 
 /// An action on one key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum Action {
     /// Reads keys.
     Range(Range),
@@ -124,7 +123,6 @@ pub enum Action {
     /// Deletes keys.
     Delete(Delete),
     /// Executes a nested transaction, by its index in the list of blocks.
-    #[doc(hidden)]
     Nested(u32),
 }
 
@@ -150,7 +148,6 @@ pub struct Range {
 
 /// What a range returns of each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum Content {
     /// The key and its value.
     Items,
@@ -180,7 +177,6 @@ pub struct Sort {
 
 /// A field of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum Field {
     /// The key.
     Key,
@@ -258,7 +254,6 @@ pub struct Compare {
 
 /// The expected field of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum Target {
     /// The value.
     Value(Blob),
@@ -321,7 +316,6 @@ pub enum KvResult {
 
 /// The outcome of an action or of a whole operation.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum KvOutcome {
     /// The keys of a range.
     Range {
@@ -346,9 +340,8 @@ pub enum KvOutcome {
         previous: List<Item>,
     },
     /// The outcomes of a transaction and of the nested ones that were executed.
-    Txn(#[doc(hidden)] List<BlockOutcome>),
+    Txn(List<BlockOutcome>),
     /// The outcome of a nested transaction, by its index in the list of outcomes.
-    #[doc(hidden)]
     Nested(u32),
     /// There is only the revision.
     Revision,
@@ -410,7 +403,6 @@ pub struct BlockOutcome {
 
 /// Why an operation was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
-#[non_exhaustive]
 pub enum KvRefusal {
     /// The operation is malformed.
     #[error("malformed operation: client and replica may have different versions")]
@@ -474,11 +466,7 @@ pub enum KvRefusal {
     Future,
     /// The operation exceeds a limit of the store.
     #[error(transparent)]
-    Limit(
-        #[doc(hidden)]
-        #[from]
-        LimitError,
-    ),
+    Limit(#[from] LimitError),
     /// The data would exceed the limit of the cluster.
     #[error(
         "the cluster is full: its data would exceed {limit} bytes. Delete keys, or raise the limit \
@@ -522,7 +510,7 @@ pub enum KvRefusal {
     #[error(
         "only release 0.7 supports WebAssembly programs: to enforce your own rules, see docs/examples/balances.md"
     )]
-    Program(#[doc(hidden)] ProgramError),
+    Program(ProgramError),
 }
 
 impl Range {
@@ -775,7 +763,6 @@ impl KvOperation {
 
 impl Event {
     /// Decodes an event of a stream.
-    #[doc(hidden)]
     pub fn from_bytes(bytes: &[u8]) -> Result<Event, Malformed> {
         wire::decode(bytes, wire::MAX_BYTES)
     }

@@ -24,6 +24,5 @@ pub struct ExecutedOperation {
     pub writes: Vec<KeyWrite>,
     /// The change to replicas, clients or administrators that the operation made, if any, and who
     /// approved it.
-    #[doc(hidden)]
     pub change: Option<ChangeRecord>,
 }

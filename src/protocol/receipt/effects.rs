@@ -70,7 +70,6 @@ impl KeyChange {
 
 /// When and how a key was changed. A field is `None` if the receipt does not show it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ProvedChange {
     pub revision: Option<u64>,
     /// The agreed time of the change, which may be long before that of the receipt.
@@ -101,7 +100,6 @@ impl From<&RecordedChange> for ProvedChange {
 
 /// A page of a key's history that a quorum has signed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ProvedHistory {
     /// The key, and the page that was asked for.
     pub query: HistoryQuery,
@@ -324,7 +322,6 @@ fn is_vote_on_refused_proposal(result: &[u8]) -> bool {
 
 /// Anyone can get a receipt for deleting a key that never existed. So a deletion counts only for the
 /// keys that its outcome shows to have existed. The outcome is `None` if the replicas dropped it.
-#[deny(clippy::wildcard_enum_match_arm)]
 fn changes_by(action: &Action, outcome: Option<&KvOutcome>) -> Vec<KeyChange> {
     match action {
         Action::Put(put) => vec![KeyChange::Put { key: put.key.clone(), value: put.value.clone() }],
@@ -336,7 +333,6 @@ fn changes_by(action: &Action, outcome: Option<&KvOutcome>) -> Vec<KeyChange> {
             previous.iter().map(|item| KeyChange::Delete { key: item.key.clone() }).collect()
         }
         Action::Range(_) | Action::Nested(_) => Vec::new(),
-        _ => quorate_core::unknown_variant(),
     }
 }
 

@@ -11,7 +11,6 @@ use quorate_message::{DropReason, Evidence, SavedEvidence, Verified, Verifier};
 
 /// Two conflicting messages that one voting key has signed (EV-1).
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ProvedConflict {
     pub cluster: ClusterId,
     /// The epoch for which the messages were signed.

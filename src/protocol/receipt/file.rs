@@ -79,7 +79,6 @@ pub enum ReceiptFormatError {
 
 /// The facts that a receipt proves.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ProvedOperation {
     pub cluster: ClusterId,
     /// Whether the cluster began with a restore. Its first data, clients and recorded consents are

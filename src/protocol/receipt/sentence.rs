@@ -128,7 +128,6 @@ fn exception_in(receipt: &ProvedOperation) -> &'static str {
 }
 
 /// Continues "the change was made".
-#[deny(clippy::wildcard_enum_match_arm)]
 pub(crate) fn how_it_was_made(change: &ProvedChange) -> String {
     let author = author(change.party.as_ref(), change.client_name.as_ref());
     match &change.cause {
@@ -140,7 +139,6 @@ pub(crate) fn how_it_was_made(change: &ProvedChange) -> String {
         ChangeCause::Amendment => format!("by the administrators in the name of {author}"),
         ChangeCause::Expiry => "by the expiry of its lease".to_owned(),
         ChangeCause::Revocation => format!("by {author} revoking its lease"),
-        _ => quorate_core::unknown_variant(),
     }
 }
 

@@ -218,7 +218,6 @@ impl ReplicaResponses {
 
 /// How a result was read, and how recent it is.
 #[derive(Clone, PartialEq, Debug)]
-#[non_exhaustive]
 pub enum ReadSource {
     /// Enough replicas gave the same answer: `Q` for the latest data, which is linearizable, or `W`
     /// for the data of a given revision.
@@ -235,19 +234,17 @@ pub enum ReadSource {
 
 /// Why a read failed. Replicas that disagree are no reason: such a read is ordered instead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReadFailure {
     /// Too few replicas answered before the deadline.
     #[error("too few replicas answered in time; check that the replicas are running and reachable")]
     TimedOut,
     /// The read had to be ordered, and the replicas refused the request.
     #[error("the replicas refused the read: {0}")]
-    Declined(#[doc(hidden)] SessionRefusal),
+    Declined(SessionRefusal),
 }
 
 /// Why a session does not accept a request now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SubmitError {
     /// The bundle has no operations.
     #[error("the bundle is empty; submit at least one operation")]

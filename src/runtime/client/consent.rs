@@ -130,7 +130,6 @@ pub enum RequestStatus {
 }
 
 impl RequestStatus {
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn new(status: raw::RequestStatus) -> RequestStatus {
         match status {
             raw::RequestStatus::Open => RequestStatus::Open,

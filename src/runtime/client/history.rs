@@ -164,7 +164,6 @@ pub enum Cause {
 }
 
 impl Cause {
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn new(cause: &ChangeCause) -> Cause {
         match cause {
             ChangeCause::Alone => Cause::Alone,

@@ -61,7 +61,6 @@ pub struct ExecutedBatch {
 
 /// Why a record is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReplayError {
     #[error("the proof of epoch {0} is invalid ({1:?}): the file is forged, or of another cluster")]
     EpochProof(Epoch, DropReason),

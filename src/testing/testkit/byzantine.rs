@@ -497,7 +497,6 @@ fn describe_reply(message: &ToClient) -> String {
     }
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn describe_result(result: &[u8]) -> String {
     let shortened = |bytes: &[u8]| -> String {
         let text = String::from_utf8_lossy(bytes);
@@ -539,7 +538,6 @@ fn describe_result(result: &[u8]) -> String {
             | KvOutcome::Lease { .. }
             | KvOutcome::Leases(_)
             | KvOutcome::Events { .. } => "done".to_owned(),
-            _ => quorate_core::unknown_variant(),
         },
     }
 }

@@ -69,7 +69,6 @@ fn tar(directory: &Path, arguments: &[&str]) {
 
 /// Executes a snapshot or ledger. The state at its end, and each result on the way, determine the
 /// value.
-#[deny(clippy::wildcard_enum_match_arm)]
 fn replay(directory: &Path, name: &str) -> Value {
     let file = ClusterFile::load(&directory.join("cluster.toml")).expect("a valid cluster file");
     let genesis = file.genesis().checked().expect("a genesis");
@@ -88,7 +87,6 @@ fn replay(directory: &Path, name: &str) -> Value {
                     operations += 1;
                 }
                 StepCause::Expiry { .. } => expiries += 1,
-                _ => quorate_core::unknown_variant(),
             }
         }
     }

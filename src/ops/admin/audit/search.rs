@@ -233,12 +233,10 @@ impl<'a> Search<'a> {
     }
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn memory_of(operation: &ExecutedOperation, revoked: &[Blob]) -> usize {
     let own = match &operation.cause {
         StepCause::Request { operation, result, .. } => operation.len() + result.len(),
         StepCause::Expiry { .. } => 0,
-        _ => quorate_core::unknown_variant(),
     };
     let writes = operation.writes.iter().map(|write| {
         let values = write.previous.iter().chain(&write.value).map(|value| value.len());

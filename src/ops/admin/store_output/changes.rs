@@ -16,7 +16,6 @@ pub fn change_header(last: &str) -> String {
 }
 
 /// A change or a gap in the history of one key.
-#[deny(clippy::wildcard_enum_match_arm)]
 pub fn history_line(line: &HistoryLine) -> String {
     match line {
         HistoryLine::Change(change) => change_line(change, None),
@@ -25,7 +24,6 @@ pub fn history_line(line: &HistoryLine) -> String {
                 "GAP: revisions {first} to {last} were compacted, and may have changed the key\n"
             )
         }
-        _ => quorate_core::unknown_variant(),
     }
 }
 

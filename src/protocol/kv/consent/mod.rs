@@ -142,7 +142,6 @@ pub struct Consent {
 
 /// What has become of a request. A closed one never opens again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum RequestStatus {
     /// It waits for consents.
     Open,

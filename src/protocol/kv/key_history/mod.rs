@@ -71,7 +71,6 @@ impl HistoryPage {
 
 /// A line in the history of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum HistoryLine {
     /// The key was written or deleted.
     Change(RecordedChange),
@@ -124,7 +123,6 @@ pub struct ChangeAuthor {
 
 /// How a change came about.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub enum ChangeCause {
     /// It is from before the switch to protocol version 4, or was compacted. Parties may have
     /// consented to it, or not.

@@ -55,7 +55,6 @@ impl Encoding {
         or_else(&found, "it does not exist")
     }
 
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn describe_cause(self, cause: &StepCause, service: &dyn RawService) -> (&'static str, Fields) {
         match cause {
             StepCause::Request { client, name, key, session, number, operation, result } => {
@@ -90,7 +89,6 @@ impl Encoding {
                 };
                 (kind, id.and(fields! { owner, owner_name }))
             }
-            _ => quorate_core::unknown_variant(),
         }
     }
 

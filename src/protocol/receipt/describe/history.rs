@@ -18,14 +18,12 @@ pub(crate) fn describe_page(query: &HistoryQuery, page: &HistoryPage) -> Fields 
 }
 
 impl Describe for HistoryLine {
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn describe(&self) -> FieldValue {
         FieldValue::Fields(match self {
             HistoryLine::Change(change) => describe_change(change),
             HistoryLine::Gap { first, last } => {
                 fields! { type: "gap", first_revision: first, last_revision: last }
             }
-            _ => quorate_core::unknown_variant(),
         })
     }
 }

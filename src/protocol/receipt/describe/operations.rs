@@ -88,7 +88,6 @@ fn describe_lease_operation(operation: LeaseOperation) -> Fields {
     }
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn describe_action(action: &Action) -> Fields {
     match action {
         Action::Range(Range { keys, revision, limit, content, counts_all, filter, sort }) => {
@@ -100,7 +99,6 @@ fn describe_action(action: &Action) -> Fields {
                     Content::Items => "keys and values",
                     Content::Keys => "keys only",
                     Content::Count => "count only",
-                    _ => quorate_core::unknown_variant(),
                 },
                 limit: unless_zero(u64::from(*limit), "none"),
                 counts_all,
@@ -121,7 +119,6 @@ fn describe_action(action: &Action) -> Fields {
             fields! { type: "delete", range: keys, returns_previous }
         }
         Action::Nested(block) => fields! { type: "nested txn", block },
-        _ => quorate_core::unknown_variant(),
     }
 }
 
@@ -158,7 +155,6 @@ impl Describe for Filter {
 }
 
 impl Describe for Sort {
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn describe(&self) -> FieldValue {
         let Sort { by, is_descending } = self;
         let by = match by {
@@ -167,14 +163,12 @@ impl Describe for Sort {
             Field::Version => "version",
             Field::Created => "create revision",
             Field::Modified => "mod revision",
-            _ => quorate_core::unknown_variant(),
         };
         FieldValue::Fields(fields! { by, descending: is_descending })
     }
 }
 
 impl Describe for Compare {
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn describe(&self) -> FieldValue {
         let Compare { keys, target, relation } = self;
         let (field, operand) = match target {
@@ -183,7 +177,6 @@ impl Describe for Compare {
             Target::Created(revision) => ("create revision", revision.describe()),
             Target::Modified(revision) => ("mod revision", revision.describe()),
             Target::Lease(lease) => ("lease", FieldValue::Lease(*lease)),
-            _ => quorate_core::unknown_variant(),
         };
         let relation = match relation {
             Relation::Equal => "=",
@@ -226,7 +219,6 @@ impl Describe for Event {
 }
 
 /// Describes the outcome of an operation, or of one action in it. None if they do not fit.
-#[deny(clippy::wildcard_enum_match_arm)]
 fn describe_outcome(
     operation: &KvOperation,
     action: Option<&Action>,
@@ -311,11 +303,9 @@ fn describe_outcome(
             );
             fields! { type: "usage", clients, parties }
         }
-        _ => quorate_core::unknown_variant(),
     })
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn describe_page(range: &Range, items: &[Item], count: u64, next: &Option<Blob>) -> Fields {
     let count = match (range.counts_all, next) {
         (true, _) => fields! { count_ignoring_filter_and_limit: count },
@@ -328,7 +318,6 @@ fn describe_page(range: &Range, items: &[Item], count: u64, next: &Option<Blob>)
         Content::Items => fields! { items: items(true) },
         Content::Keys => fields! { items_without_values: items(false) },
         Content::Count => fields! {},
-        _ => quorate_core::unknown_variant(),
     };
     // The store's revision follows, and must not be mistaken for that of the items.
     fields! { type: "range" }
@@ -441,6 +430,5 @@ fn explain_refusal(refusal: &KvRefusal) -> (&'static str, Fields) {
             }
             _ => quorate_core::unknown_variant(),
         },
-        _ => quorate_core::unknown_variant(),
     }
 }

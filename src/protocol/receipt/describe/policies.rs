@@ -87,7 +87,6 @@ impl Describe for Owner {
     }
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn describe_error(error: &PolicyError) -> (&'static str, Fields) {
     match error {
         PolicyError::WriteOnce { key } => ("key is write-once", fields! { key }),
@@ -109,6 +108,5 @@ pub(super) fn describe_error(error: &PolicyError) -> (&'static str, Fields) {
             ("request is closed", fields! { request: number }.and(describe_status(*status)))
         }
         PolicyError::Withdrawn { number } => ("party has withdrawn", fields! { request: number }),
-        _ => quorate_core::unknown_variant(),
     }
 }

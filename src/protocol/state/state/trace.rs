@@ -22,18 +22,14 @@ pub struct ExecutionStep {
 
 /// What caused a [`ExecutionStep`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum StepCause {
     /// A client's operation. Its result may be a refusal by the service.
     Request {
         client: ClientId,
         name: Blob,
         /// The key that signed the request. It was valid for the client then.
-        #[doc(hidden)]
         key: PublicKey,
-        #[doc(hidden)]
         session: SessionId,
-        #[doc(hidden)]
         number: RequestNumber,
         operation: Blob,
         result: Blob,
@@ -53,7 +49,6 @@ impl StepCause {
 
 /// The change of one key of the service's data.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct KeyWrite {
     pub key: Blob,
     /// None if the key did not exist.

@@ -106,7 +106,6 @@ impl ClientTask {
 }
 
 /// Whether the session may accept the same request later.
-#[deny(clippy::wildcard_enum_match_arm)]
 fn is_temporary(error: SubmitError) -> bool {
     match error {
         SubmitError::QueueFull { .. }
@@ -116,6 +115,5 @@ fn is_temporary(error: SubmitError) -> bool {
         | SubmitError::TooManyWatches(_)
         | SubmitError::TooManyOperations { .. }
         | SubmitError::TooManyBytes { .. } => false,
-        _ => quorate_core::unknown_variant(),
     }
 }

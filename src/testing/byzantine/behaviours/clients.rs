@@ -171,7 +171,6 @@ fn false_result(sender: &mut ByzantineReplica, correct: KvResult) -> KvResult {
     KvResult::Done { revision, outcome }
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
     let is_short = sender.random.below(2) == 0;
     match outcome {
@@ -225,7 +224,6 @@ fn falsify(sender: &mut ByzantineReplica, outcome: &mut KvOutcome) {
         KvOutcome::History(page) => falsify_history(page, is_short),
         KvOutcome::Usage { clients, .. } => clients.0.clear(),
         KvOutcome::Nested(_) | KvOutcome::Revision | KvOutcome::Called => {}
-        _ => quorate_core::unknown_variant(),
     }
 }
 

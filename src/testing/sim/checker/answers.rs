@@ -428,7 +428,6 @@ impl Checker {
     ///
     /// It must match the state at the number that the answer names. If it names none, any state
     /// since the submission will do.
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn check_read(
         &mut self,
         client: ClientProcess,
@@ -448,7 +447,6 @@ impl Checker {
                 (from..=self.replay.executed())
                     .any(|seq| self.replay.read(client.client, operation, seq).0 == answer.result)
             }
-            _ => quorate_core::unknown_variant(),
         };
         if !is_correct {
             let problem = format!("{client:?} accepted a wrong read: {answer:?}");

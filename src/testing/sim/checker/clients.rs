@@ -295,7 +295,6 @@ fn accesses(operation: &KvOperation) -> Vec<(KeyRange, Access)> {
     }
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn accesses_of_action(action: &Action, is_in_transaction: bool) -> Vec<(KeyRange, Access)> {
     let (keys, is_blind) = match action {
         Action::Nested(_) => return Vec::new(),
@@ -308,7 +307,6 @@ fn accesses_of_action(action: &Action, is_in_transaction: bool) -> Vec<(KeyRange
             let replaces_all = put.value.is_some() && put.lease.is_some();
             (KeyRange::single(&put.key), replaces_all && !put.returns_previous)
         }
-        _ => quorate_core::unknown_variant(),
     };
     let read = (!is_blind).then(|| (keys.clone(), Access::Read));
     [(keys, Access::Write)].into_iter().chain(read).collect()

@@ -513,7 +513,6 @@ impl World {
         }
     }
 
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn check_outcome(&mut self, index: usize, ticket: Ticket, outcome: TicketOutcome) {
         let Some(pending) = self.clients[index].pending.remove(&ticket) else { return };
         self.clients[index].answered += 1;
@@ -552,7 +551,6 @@ impl World {
                 let how = match &answer.how {
                     ReadSource::Quorum { .. } => "read by quorum",
                     ReadSource::Ordered { .. } => "read ordered",
-                    _ => quorate_core::unknown_variant(),
                 };
                 self.coverage.count(how);
                 vec![answer.result]

@@ -69,6 +69,5 @@ fn meaning_of_refusal(refusal: &KvRefusal) -> Told {
         | KvRefusal::Future
         | KvRefusal::RevisionTooHigh { .. }
         | KvRefusal::Program(_) => unreachable!("{refusal:?} is no fault"),
-        _ => quorate_core::unknown_variant(),
     }
 }

@@ -7,7 +7,6 @@ use std::cmp::Ordering;
 
 /// The items that a range returns, and whether its limit leaves out others. `items` are in the
 /// order of their keys.
-#[deny(clippy::wildcard_enum_match_arm)]
 pub(crate) fn select<T: Borrow<KeyValue>>(
     items: impl Iterator<Item = T>,
     range: &Range,
@@ -27,7 +26,6 @@ pub(crate) fn select<T: Borrow<KeyValue>>(
     let returned = |item: KeyValue| match range.content {
         Content::Items => item,
         Content::Keys | Content::Count => KeyValue { value: Default::default(), ..item },
-        _ => quorate_core::unknown_variant(),
     };
     (items.into_iter().take(limit).map(into_owned).map(returned).collect(), has_more)
 }
@@ -37,7 +35,6 @@ fn accepts(Filter { modified, created }: &Filter, item: &KeyValue) -> bool {
         && (created.0..=created.1).contains(&item.create_revision.cast_unsigned())
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn order(Sort { by, is_descending }: Sort, one: &KeyValue, other: &KeyValue) -> Ordering {
     let order = match by {
         Field::Key => one.key.cmp(&other.key),
@@ -45,7 +42,6 @@ fn order(Sort { by, is_descending }: Sort, one: &KeyValue, other: &KeyValue) -> 
         Field::Version => one.version.cmp(&other.version),
         Field::Created => one.create_revision.cmp(&other.create_revision),
         Field::Modified => one.mod_revision.cmp(&other.mod_revision),
-        _ => quorate_core::unknown_variant(),
     };
     if is_descending { order.reverse() } else { order }
 }
