@@ -18,10 +18,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Each line is a job, whose parts share their builds. `.ci/run --help` describes them.
-        parts:
-          - lint packages model
-          - test slow
+        # Each line is a job, whose suites share their builds. `cargo xtask test --list` describes them.
+        suites:
+          - repository book lints dependencies configuration model
+          - regular slow
           - go etcd applications readme
           - simulator seeds proof
           - clusters browser operators
@@ -38,7 +38,7 @@ jobs:
           go-version-file: tests/go/go.mod
           cache: false
       # As root, the script can install its tools.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" CI=true bash -c 'git config --global --add safe.directory "$PWD" && .ci/run --require-advisories ${{ matrix.parts }}'
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" CI=true QUORATE_REQUIRE_ADVISORIES=1 bash -c 'git config --global --add safe.directory "$PWD" && .ci/run ${{ matrix.suites }}'
 
   # Keeps the packages working between releases, with a binary that builds quickly.
   packages:
@@ -50,6 +50,4 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/micromamba
-      - run: tests/external/packages/run.sh install
-      - run: PATH="$PWD/target/tools/packaging/bin:$PATH" cargo xtask dist --profile dev
-      - run: sudo env "PATH=$PATH" tests/external/packages/run.sh
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && cargo xtask test --install packages -- --profile dev'

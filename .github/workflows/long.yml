@@ -13,22 +13,43 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, go, applications, tuf, endurance, packages, operators, host, releases, outside, torture, simulation, search, stalls, fuzzers, mutants, seeded-bugs, minimum-rust, macos, arm]
+        suite:
+          - all-rust
+          - all-go
+          - kubernetes
+          - tuf
+          - endurance
+          - packages
+          - drills
+          - host
+          - releases
+          - outside
+          - sequences
+          - torture
+          - simulation
+          - search
+          - stalls
+          - fuzzers
+          - mutants
+          - seeded-bugs
+          - minimum-rust
+          - macos
+          - arm
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          # The parts `operators` and `releases` build the previous release from the history.
+          # The suites `drills` and `releases` build the previous release from the history.
           fetch-depth: 0
       - uses: ./.github/micromamba
       - uses: actions/setup-go@v5
-        if: contains(fromJSON('["go", "applications", "tuf", "endurance", "mutants"]'), matrix.part)
+        if: contains(fromJSON('["all-go", "kubernetes", "tuf", "endurance", "mutants"]'), matrix.suite)
         with:
           go-version-file: tests/go/go.mod
           cache: false
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/long ${{ matrix.part }}
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && .ci/run ${{ matrix.suite }}'
       # Survivors do not fail the job, so the report goes where people will see it.
       - run: (echo '```'; sudo cat target/mutants/report.txt; echo '```') >>"$GITHUB_STEP_SUMMARY"
-        if: matrix.part == 'mutants'
+        if: matrix.suite == 'mutants'

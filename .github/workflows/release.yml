@@ -25,9 +25,9 @@ jobs:
           # The previous release is built from the history.
           fetch-depth: 0
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
-      - run: .ci/long releases
+      - run: cargo xtask test releases
       - uses: ./.github/micromamba
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && .ci/long operators --profile dev'
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && cargo xtask test --install drills -- --profile dev'
 
   build:
     strategy:

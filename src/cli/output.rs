@@ -2,7 +2,7 @@
 //!
 //! Files and peers choose much of what we print, and a terminal would obey their control characters.
 //! So all output passes through [`write_escaped`], and only [`print_value`] can give a script exact
-//! bytes. `cargo xtask check` makes sure that no other file of the command line prints.
+//! bytes. `cargo xtask check output` makes sure that no other file of the command line prints.
 
 use crate::Failure;
 use clap::ValueEnum;

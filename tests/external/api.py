@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares the public Rust API with that of an earlier commit, by default the previous release.
 
-Usage: tests/external/api.py [COMMIT]    needs cargo-semver-checks; `.ci/long api` installs it
+Usage: tests/external/api.py [COMMIT]    needs cargo-semver-checks; `cargo xtask test api` installs it
 
 cargo-semver-checks does not follow a re-export into another crate. So this script also checks the crates that define the
 re-exported types, and ignores the findings about all their other items.

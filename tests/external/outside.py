@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Follows the pages about Rust in new Cargo projects outside the workspace, as a user of our crates would.
 
-Usage: tests/external/outside.py [PAGE...]   `.ci/long outside` builds the binary `quorate` first
+Usage: tests/external/outside.py [PAGE...]   `cargo xtask test outside` builds the binary `quorate` first
 
 Such a project has neither our lock file nor our profiles, so it gets the newest version of every dependency. It also cannot
 reach an internal crate, or a feature that only another member of the workspace enables.

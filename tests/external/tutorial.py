@@ -11,7 +11,7 @@ The pages have these kinds of fenced blocks:
   sh               commands that must all succeed
   sh fails         the same, but the last command must fail
   sh repeat        a check without effects, which is repeated until it succeeds with the shown output
-  sh first         the README's two commands: the demo, which is ended as with Ctrl-C, and `cargo test`, which .ci/run runs
+  sh first         the README's two commands: the demo, which is ended as with Ctrl-C, and `cargo test`, which the suite `regular` runs
   python           a program that must succeed; `python file NAME` is saved instead
   ... save NAME    a file that is saved under that name, or with `append` in place of `save` added to it
   rust file NAME   a quotation from that file, and so is `python from NAME`
@@ -106,7 +106,7 @@ def demo_step(line, text):
     """Runs the first of the README's two commands until it has printed its URL."""
     demo, tests = (command.partition("#")[0].strip() for command in text.splitlines())
     if tests != "cargo test":
-        raise TutorialError(f"line {line}: .ci/run runs `cargo test`, and not `{tests}`")
+        raise TutorialError(f"line {line}: the suite `regular` runs `cargo test`, and not `{tests}`")
     commands = f"""
         log=$(mktemp)
         {demo} >"$log" 2>&1 & demo=$!

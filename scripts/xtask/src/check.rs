@@ -1,63 +1,68 @@
-//! Everything that CI checks before it runs the tests.
+//! The checks of this repository that no other tool makes for us.
 
-use crate::process::{CommandExt, cargo, is_installed};
-use crate::{Result, book, crates, dist, features, layers, links};
-use clap::Args;
+use crate::process::{CommandExt, cargo};
+use crate::{Result, crates, dist, features, layers, links};
+use clap::{Args, ValueEnum};
 use std::process::Command;
 
-/// Check format, links, the book, layers, seeded bugs, output, fixtures, features, lints, API
-/// docs, packages and dependencies
+/// Make single checks of the suites `repository`, `lints` and `dependencies`
 #[derive(Args)]
 pub struct Options {
-    /// Also check for known vulnerabilities; needs a network
-    #[arg(long)]
-    advisories: bool,
+    #[arg(required = true)]
+    checks: Vec<Check>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Check {
+    /// The links in Markdown files, and the docs and rules that other files name
+    Links,
+    /// Which crates and components depend on which
+    Layers,
+    /// Each seeded bug still applies
+    SeededBugs,
+    /// Only one file of the product prints
+    Output,
+    /// The fixtures of released versions are unchanged
+    Fixtures,
+    /// No feature for tests reaches the production build
+    Features,
+    /// Each crate can be packaged
+    Packages,
+    /// Clippy, for each set of features that we ship
+    Lints,
+    /// The API docs build without a warning
+    ApiDocs,
 }
 
 pub fn run(options: &Options) -> Result {
-    let advisories = if options.advisories { "advisories" } else { "" };
+    options.checks.iter().try_for_each(|check| match check {
+        Check::Links => links::check(),
+        Check::Layers => layers::check(),
+        Check::SeededBugs => check_seeded_bugs(),
+        Check::Output => check_output(),
+        Check::Fixtures => crates::check_fixtures(),
+        Check::Features => features::check(),
+        Check::Packages => crates::check_packages(),
+        Check::Lints => check_lints(),
+        Check::ApiDocs => check_api_docs(),
+    })
+}
 
-    println!("== format");
-    cargo("fmt --all --check").run()?;
-    println!("== links");
-    links::check()?;
-    println!("== book");
-    book::build(None)?;
-    println!("== layers");
-    layers::check()?;
-    println!("== seeded bugs");
-    check_seeded_bugs()?;
-    println!("== output");
-    check_output()?;
-    println!("== fixtures");
-    crates::check_fixtures()?;
-    println!("== features");
-    features::check()?;
-    println!("== lints");
+fn check_lints() -> Result {
     cargo("clippy --quiet --workspace --all-targets -- --deny warnings").run()?;
-    println!("== lints of the production build");
     cargo("clippy --quiet")
         .words(dist::PRODUCTION)
         .words("--lib --bins -- --deny warnings")
         .run()?;
-    println!("== lints of the client without features");
-    // Selecting the Python client shares macros and build scripts with the build of its wheel.
-    cargo("clippy --quiet --package quorate-python -- --deny warnings").run()?;
-    println!("== API docs");
+    // This lints the client without features. Selecting the Python client shares macros and build
+    // scripts with the build of its wheel.
+    cargo("clippy --quiet --package quorate-python -- --deny warnings").run()
+}
+
+fn check_api_docs() -> Result {
     cargo("doc --quiet --no-deps --document-private-items --workspace --exclude xtask --exclude quorate-benches")
         .env("RUSTDOCFLAGS", "--deny warnings")
-        .run()?;
-    println!("== packages");
-    crates::check_packages()?;
-    println!("== dependencies");
-    if !is_installed("cargo-deny") {
-        return Err("cargo-deny is missing; run `cargo install --locked cargo-deny`".into());
-    }
-    cargo("deny --log-level error check bans licenses sources").words(advisories).run()?;
-    if advisories.is_empty() {
-        println!("SKIPPED advisories: they need `--advisories` and a network");
-    }
-    Ok(())
+        .run()
 }
 
 /// The product prints only through one file, which escapes what a terminal would obey.

@@ -15,6 +15,7 @@ mod long_tests;
 mod mutants;
 mod process;
 mod rules;
+mod suites;
 
 use clap::Parser;
 use std::process::ExitCode;
@@ -25,14 +26,11 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
+    Test(suites::Options),
     Check(check::Options),
-    /// Check only the links in Markdown files, and the docs and rules that other files name
-    Links,
     Book(book::Options),
     #[command(hide = true)]
     BookPreprocessor(book::preprocessor::Preprocessor),
-    /// Check only which crates depend on which
-    Layers,
     Dist(dist::Options),
     Soak(long_tests::Soak),
     Torture(long_tests::Torture),
@@ -57,11 +55,10 @@ fn main() -> ExitCode {
 fn run(task: &Task) -> Result {
     std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))?;
     match task {
+        Task::Test(options) => suites::run(options),
         Task::Check(options) => check::run(options),
-        Task::Links => links::check(),
         Task::Book(options) => book::run(options),
         Task::BookPreprocessor(preprocessor) => preprocessor.run(),
-        Task::Layers => layers::check(),
         Task::Dist(options) => dist::run(options),
         Task::Soak(options) => long_tests::soak(options),
         Task::Torture(options) => long_tests::torture(options),

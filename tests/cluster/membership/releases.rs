@@ -30,7 +30,7 @@ const BEHAVIOURS: [&str; 4] =
 const TASKS: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the previous release: run `.ci/long releases`"]
+#[ignore = "needs the previous release: run `cargo xtask test releases`"]
 async fn two_releases_work_together() {
     let directory = Directory::new();
     let init = "init --parties acme,bolt,cora,dune --clients 2 --set checkpoint_interval=8 \

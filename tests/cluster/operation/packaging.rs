@@ -129,7 +129,7 @@ fn each_alert_is_documented_and_links_to_a_runbook() {
     let rules: Vec<_> = alerts.split("- alert: ").skip(1).collect();
     assert!(!rules.is_empty());
     for rule in rules {
-        // `cargo xtask links` checks the anchor.
+        // `cargo xtask check links` checks the anchor.
         assert!(rule.contains("runbook_url: docs/guides/runbooks.md#"), "{rule}");
         let name = rule.lines().next().expect("a name");
         assert!(listed.contains(&format!("`{name}`")), "docs/reference/alerts.md lacks {name}");

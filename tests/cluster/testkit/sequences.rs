@@ -291,7 +291,7 @@ async fn dev_passes_a_working_application() {
 
 /// `QUORATE_SEEDS=7..8` repeats one sequence.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: part of the long tier"]
+#[ignore = "slow: the suite `sequences` runs it"]
 async fn many_sequences() -> TestResult {
     let seeds = std::env::var("QUORATE_SEEDS").unwrap_or("0..200".into());
     let (first, end) = seeds.split_once("..").ok_or("QUORATE_SEEDS is no range")?;

@@ -1,4 +1,4 @@
-"""The chapters of the long tier. Each causes one fault on the hosts, expects its alerts, and follows its runbook as printed."""
+"""The chapters of the suite `drills`. Each causes one fault on the hosts, expects its alerts, and follows its runbook as printed."""
 
 import contextlib
 import json

@@ -3,6 +3,7 @@
 #
 # Usage: tests/external/packages/run.sh install     installs the missing tools for `cargo xtask dist` and for the tests
 #        tests/external/packages/run.sh lint        checks alerts, chart, units and workflows; needs no packages
+#        tests/external/packages/run.sh install-for-lint   installs only the tools for that
 #        tests/external/packages/run.sh [TEST...]   tests what `cargo xtask dist` has built; needs root
 #
 # Tests: tarball   checksums, the edition for tests and its image, man pages, completions, host names without the host's libraries,
@@ -93,6 +94,7 @@ in_own_cgroups() {
 
 case ${1:-} in
     install) install_all || unavailable; exit ;;
+    install-for-lint) install_for_lint || unavailable; exit ;;
     lint) install_for_lint || unavailable; lint; exit ;;
     tarball | debian | compose | helm) ;;
     '') set -- tarball debian compose helm ;;

@@ -48,7 +48,7 @@ func behaviourOfLiar(number int) string {
 // the end, a new member replaces it.
 func TestEndurance(t *testing.T) {
 	if *endurance == 0 {
-		t.Skip("needs -endurance; see .ci/long")
+		t.Skip("needs -endurance; see the suite endurance")
 	}
 	cluster := servers.StartCluster(t, servers.Options{
 		Gateways: gateways, Party: "acme", Distance: distance,

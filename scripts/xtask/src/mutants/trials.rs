@@ -113,7 +113,7 @@ pub fn tests_of_crate(program: &Executable) -> Result<Vec<Trial>> {
     Ok(trials)
 }
 
-/// The scripts that run etcd's clients against the gateway, as `.ci/run` does.
+/// The scripts that run etcd's clients against the gateway, as the suites `etcd` and `go` do.
 pub fn etcd_scripts(copy: &SourceCopy) -> Vec<Trial> {
     let trial = |script: &str, arguments: &str| Trial {
         judge: Judge::Etcd,

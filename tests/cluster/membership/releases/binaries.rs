@@ -24,8 +24,9 @@ impl Release {
 
     pub fn binary(self) -> PathBuf {
         let path = match self {
-            Release::Previous => env::var("QUORATE_PREVIOUS")
-                .expect("QUORATE_PREVIOUS must name a binary; `.ci/long releases` builds it"),
+            Release::Previous => env::var("QUORATE_PREVIOUS").expect(
+                "QUORATE_PREVIOUS must name a binary; `cargo xtask test releases` builds it",
+            ),
             Release::Current => {
                 env::var("QUORATE").unwrap_or_else(|_| env!("CARGO_BIN_EXE_quorate").into())
             }

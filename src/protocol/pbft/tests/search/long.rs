@@ -1,4 +1,4 @@
-//! The larger scopes, which `.ci/long search` runs one after another.
+//! The larger scopes, which `cargo xtask test search` runs one after another.
 
 use super::cases::Case::*;
 use super::items::Kind;
