@@ -149,7 +149,7 @@ pub fn print_value(value: &[u8]) -> Result<(), Failure> {
     reader_after(out.write_all(value).and_then(|()| out.flush())).map(drop)
 }
 
-/// Clears the screen, if standard output is one.
+/// Clears the screen, if standard output is a terminal.
 pub fn clear_screen() {
     if io::stdout().is_terminal() {
         // The next output reports a failure.

@@ -71,7 +71,7 @@ async fn find_holders(
         let missing = || Failure::refused(format!("the key {} does not exist", quote::word(key)));
         items.push(store.raw_get(key, None).await?.ok_or_else(missing)?);
     }
-    // This comes second, so the list has all writers.
+    // We list the clients after reading the keys, so that the list includes every key's writer.
     let clients = store.client().clients().await?;
     let with_holder = |item: Item| {
         let writer = clients.iter().find(|(id, _)| *id == item.writer);

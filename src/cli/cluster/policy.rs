@@ -195,8 +195,8 @@ impl Set {
     }
 }
 
-/// Saves the others a vote in vain. The cluster checks it again, so this client need not be able
-/// to.
+/// Refuses a prefix that has keys, which saves the other parties a vote in vain. The cluster checks
+/// the prefix again, so it does no harm if this client cannot read it.
 fn require_empty(globals: &Globals, prefix: &[u8]) -> Result<(), Failure> {
     let first = Range { limit: 1, content: Content::Keys, ..Range::of(KeyRange::prefix(prefix)) };
     match globals.run(async |store| store.range(first, ReadMode::Quorum).await) {

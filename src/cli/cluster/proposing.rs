@@ -127,7 +127,7 @@ pub fn print_proposal(
     print_with_outcome(globals, report, report.text(file))
 }
 
-/// For an approver who has just read the proposal.
+/// Prints only the approvals and the outcome, for an approver who has just read the proposal.
 pub fn print_approvals(globals: &Globals, report: &ProposalReport) -> Result<(), Failure> {
     print_with_outcome(globals, report, format!("approved by {}\n", report.approvals()))
 }

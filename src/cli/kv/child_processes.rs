@@ -19,14 +19,14 @@ pub struct Descendants {
 }
 
 impl Descendants {
-    /// Begins to follow them. They stay descendants when their parents end.
+    /// Begins to follow the descendants. They stay descendants even when their parents end.
     pub fn follow() -> io::Result<Descendants> {
         quorate_os::keep_descendants()?;
         let children = children().remove(&own_id()).into_iter().flatten();
         Ok(Descendants { others: children.map(|child| child.id).collect() })
     }
 
-    /// Sends a signal to all that still run. Returns whether there was any.
+    /// Sends a signal to all descendants that still run. Returns whether there were any.
     pub fn signal(&self, signal: Signal) -> bool {
         let mut running = children();
         let mut found = false;
@@ -36,7 +36,7 @@ impl Descendants {
             let is_ours = |child: &Process| !child.has_ended && !self.others.contains(&child.id);
             for child in children.filter(is_ours) {
                 let sent = Pid::from_raw(child.id).map(|id| kill_process(id, signal));
-                // One of another user may still run.
+                // A process of another user refuses the signal, but may still be running.
                 found |= matches!(sent, Some(Ok(()) | Err(Errno::PERM)));
                 parents.push(child.id);
             }
@@ -44,7 +44,7 @@ impl Descendants {
         found
     }
 
-    /// Ends all at once. Returns false if some belong to another user, and still run.
+    /// Kills all descendants at once. Returns false if some belong to another user, and still run.
     pub fn kill(&self, command: Option<u32>) -> bool {
         (0..MAX_ATTEMPTS).any(|_| {
             // A process that has ended may have started another one just before.

@@ -52,7 +52,7 @@ pub struct Lock {
 
 impl Lock {
     pub fn run(&self, globals: &Globals) -> Result<(), Failure> {
-        // This fails before it waits for the lock.
+        // If we cannot follow the command's processes, we fail before waiting for the lock.
         follow_descendants()?;
         let status = globals.run(async |client| {
             let mut stops = Stops::all_fatal()?;
@@ -140,10 +140,10 @@ fn forward(kind: SignalKind, command: Option<u32>, descendants: &Descendants) {
         return;
     }
     if [SignalKind::interrupt(), SignalKind::quit()].contains(&kind) && is_in_foreground() {
-        // The terminal has sent it to the command, too.
+        // The terminal has sent this signal to the command, too.
         return;
     }
     descendants.signal(Signal::TERM);
-    // A process that was stopped receives it only then.
+    // A stopped process receives SIGTERM only once it continues.
     descendants.signal(Signal::CONT);
 }

@@ -39,7 +39,7 @@ enum Storage {
     Shared(Arc<Part>),
 }
 
-// Every entry of the state has one.
+// Every entry of the state has a blob, so a blob must stay small.
 const _: () = assert!(size_of::<Blob>() == 2 * size_of::<usize>());
 
 struct Part {

@@ -39,7 +39,7 @@ pub struct Scale {
 /// One check of a component and its parts. It keeps the first problem that is found.
 pub struct Inspection {
     pub scale: Scale,
-    /// Those of the current epoch. The outermost component sets them.
+    /// The members of the current epoch. The outermost component sets them.
     pub members: Option<Committee>,
     problem: Option<String>,
 }

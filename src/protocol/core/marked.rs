@@ -120,7 +120,7 @@ fn next_value(operation: &[u8], from: usize) -> Option<Range<usize>> {
 #[derive(Clone, Copy, Default)]
 pub struct KnownHashes<'a> {
     operation: &'a [u8],
-    /// Those that were not taken yet.
+    /// The marked values that were not taken yet.
     values: &'a [HashedValue],
 }
 

@@ -13,8 +13,8 @@ thread_local! {
     static MESSAGE: Cell<String> = const { Cell::new(String::new()) };
 }
 
-/// The call panicked. It is displayed with its place and message, escaped, since a file may have
-/// chosen that.
+/// The call panicked. This error displays the panic's place and message. They are escaped, because
+/// a file may have chosen the message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Panicked(String);
 

@@ -18,7 +18,8 @@ pub const CUT: &str = "...";
 /// Maximum bytes or characters that a truncated form shows.
 const MAX_SHOWN: usize = 60;
 
-/// The same for a receipt, on whose sentence both of its verifiers agree.
+/// Maximum bytes that a quotation shows in the sentence of a receipt. Both verifiers of receipts
+/// must agree on that sentence.
 const MAX_IN_SENTENCE: usize = 64;
 
 /// Maximum characters of a quotation that has to share its line.

@@ -27,7 +27,8 @@ pub const MAX_BYTES: Frozen<usize> = 64 << 20;
 /// five.
 const MEMORY_PER_BYTE: Frozen<usize> = 8;
 
-/// What it may allocate besides, so that a short encoding of a large type is no problem.
+/// What `decode_untrusted` may allocate in addition, whatever the size of its input, so that a
+/// short encoding of a large type is no problem.
 const MEMORY_SLACK: Frozen<usize> = 64 << 10;
 
 const MAX_MEMORY: Frozen<usize> = MEMORY_PER_BYTE * MAX_BYTES + MEMORY_SLACK;

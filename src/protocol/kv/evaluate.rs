@@ -365,7 +365,7 @@ impl<'a> Evaluation<'a> {
         let mut previous = Vec::new();
         for (key, before) in history::latest_in(snapshot, &delete.keys) {
             snapshot.count(ITEM.plus(work::step(key)));
-            // An earlier action of the same transaction may have deleted it.
+            // An earlier action of the same transaction may have deleted this key.
             if self.changed.contains_key(key) {
                 continue;
             }

@@ -484,8 +484,8 @@ fn add_data_bytes(
     }
 }
 
-/// Raises the latest revision, and gives up the history before it. The new marks wake all waiting
-/// watches.
+/// Raises the latest revision, and gives up the history before it. Writing the new `WatchWakeups`
+/// wakes all waiting watches.
 pub(super) fn raise(data: &mut RawData<'_>, summary: &mut StoreSummary, revision: u64) {
     if revision > summary.revision {
         summary.revision = revision;

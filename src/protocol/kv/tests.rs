@@ -816,7 +816,7 @@ fn large_value_keeps_the_buffer_of_its_frame_in_the_tree() {
     assert!(frame.as_ptr_range().contains(&stored.as_ptr()));
 }
 
-/// Others could overwrite the whole history between two changes of its keys.
+/// Writes to other keys could replace the whole history between two changes of the stream's keys.
 #[test]
 fn quiet_stream_is_woken_before_its_history_is_deleted() {
     let mut store = Solo::new();
@@ -839,7 +839,7 @@ fn quiet_stream_is_woken_before_its_history_is_deleted() {
     assert_eq!(next(&store, page.through).through, 301);
 }
 
-/// All its values are written to the history at once when the lease ends.
+/// All values of a lease are written to the history at once when the lease ends.
 #[test]
 fn values_of_a_lease_are_limited() {
     let mut store = Solo::new();

@@ -22,15 +22,15 @@ const REFUSED: u8 = 1;
 /// The tag of `ServiceError::Denied`, which other services return for a [`Denial`].
 const SERVICE_DENIED: u32 = 0;
 
-/// The tags of a call and of an upload.
+/// The tags of the operations that call and upload a WebAssembly program.
 const PROGRAM_TAGS: [u32; 2] = [11, 12];
 
 /// The first byte of an operation of another service, and of its queries.
 const SERVICE_OPERATION: u8 = 0;
 const SERVICE_QUERY: u8 = 1;
 
-/// How the result of such an operation begins if the service returned `Err`. No result of the store
-/// does.
+/// How the result of another service's operation begins if that service returned `Err`. No result
+/// of the store begins like this.
 const SERVICE_ERROR: [u8; 5] = [DONE, 1, 0, 0, 0];
 
 /// The last tags of the store's operations and of commands in protocol version 3.

@@ -46,7 +46,8 @@ pub enum Question {
 pub struct ExpectedValue {
     pub key: Blob,
     pub value: Expected,
-    /// If that requires nothing, one client may have acted alone.
+    /// The consent that the change must have had. If none is required, one client may have acted
+    /// alone.
     pub consent: RequiredConsent,
     /// The party that must have made the change. Under a consent policy, that is the last approver.
     pub party: Option<Name>,

@@ -182,7 +182,7 @@ impl Report {
         Report { is_brief: true, ..self }
     }
 
-    /// Says so if a restored cluster has replaced the one that signed.
+    /// Adds a caveat if a restored cluster has replaced the one that signed.
     pub fn replaced_by_restore(self, is_replaced: bool) -> Report {
         Report {
             not_proven: self.not_proven.and_if(is_replaced, fields! { successor: REPLACED }),

@@ -15,7 +15,8 @@ use quorate_kv::{ChangeCause, RecordedValue};
 const OLD_KEYS: &str = " This is signed with OLD keys, so it says nothing about the present.";
 
 pub(crate) fn sentence(receipt: &ProvedOperation, answer: &Answer<'_>) -> String {
-    // The keys of an ended epoch can sign any time, so a reader must not rely on those in the answer.
+    // The keys of an ended epoch can sign any time, so a reader must not rely on the times in the
+    // answer.
     let caveat = if receipt.epoch_end.is_some() { OLD_KEYS } else { "" };
     format!("{}{caveat}", of_answer(receipt, answer))
 }

@@ -173,7 +173,8 @@ impl<S: Service> RawService for Adapter<S> {
     }
 
     fn describe(&self, operation: &[u8], result: &[u8]) -> Option<(String, String)> {
-        // The types of a service's results need not have `Debug`, so we only say how it ended.
+        // The types of a service's results need not have `Debug`, so we only say how the request
+        // ended.
         let (operation, outcome) = match Request::<S>::decode(operation)? {
             Request::Operation(operation) => {
                 let returned = decode_result::<Result<S::Output, S::Error>>(result)?;

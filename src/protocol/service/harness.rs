@@ -12,8 +12,8 @@ use quorate_state::{
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// How often each call is repeated. The order of a hash map with two entries then escapes in one
-/// call of 128.
+/// How often each call is repeated. A dependence on the order of a hash map with two entries then
+/// goes unnoticed in one call of 128.
 const REPETITIONS: usize = 7;
 
 /// Calls the service on a state, and returns the encoded result.

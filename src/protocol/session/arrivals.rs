@@ -13,7 +13,7 @@ const STEP: Span = Span::milliseconds(100);
 const MAX_SPREAD_FACTOR: u64 = 3;
 
 pub(super) struct Arrivals {
-    /// `E`
+    /// The most by which a timeout is extended for a transfer in progress (`E` in TR-3).
     pub(super) max_extension: Span,
     last: BTreeMap<ReplicaId, Instant>,
 }

@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 /// How long a confirmation is valid, counted from its query.
 const VALID_FOR: Span = Span::seconds(60);
 
-/// When a busy session asks again. If members are replaced one after another, it must learn of that
-/// while one of those that it knows still runs.
+/// The time after which a busy session asks again. If members are replaced one after another, the
+/// session must learn of that while one of the members that it knows still runs.
 const RENEWAL: Span = Span::seconds(5);
 
 /// The confirmation of one session.

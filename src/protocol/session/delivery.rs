@@ -73,7 +73,7 @@ impl Sent {
 pub(super) struct Delivery {
     members: Committee,
     settings: ClientSettings,
-    /// `E` (TR-3).
+    /// The most by which a timeout is extended for a transfer in progress (`E` in TR-3).
     max_extension: Span,
     primary: ReplicaId,
     is_primary_down: bool,
@@ -83,7 +83,7 @@ pub(super) struct Delivery {
     large_done: Instant,
     pinged: Instant,
     last_marker: Instant,
-    /// Of small requests.
+    /// The average latency of small requests.
     latency: Latency,
 }
 

@@ -108,7 +108,7 @@ impl<S: Scheme> Epochs<S> {
         }
         let is_full = epoch_proofs.len() == MAX_EPOCH_PROOFS;
         let latest = Arc::clone(self.latest());
-        // Another replica may have sent the first of them already.
+        // Another replica may have sent the first of these proofs already.
         let is_known = |epoch_proof: &EpochProof| epoch_proof.certificate.seq() <= latest.start();
         let new: Vec<EpochProof> = epoch_proofs.into_iter().skip_while(is_known).collect();
         let is_new = !new.is_empty();

@@ -35,7 +35,7 @@ pub struct Validity {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MirrorVerdict {
     Hit,
-    /// Not before it has received further changes.
+    /// The mirror may answer only after it has received further changes.
     Behind,
     /// The read must go to the replicas.
     Miss,

@@ -43,8 +43,8 @@ const SLOW_FOR: Span = Span::seconds(60);
 /// quorum took longer.
 const MIN_STRAGGLER_WAIT: Span = Span::milliseconds(2);
 
-/// The same for reads that need equal answers. More queries, or an agreement, cost more than this
-/// time.
+/// Minimum time to wait for the remaining replicas if a read needs equal answers. More queries, or
+/// an agreement, cost more than this time.
 const MIN_WAIT_FOR_EQUAL: Span = Span::milliseconds(20);
 
 /// Maximum bytes of an answer to a read with separate answers. They are kept until the read ends.
@@ -87,9 +87,9 @@ struct QuorumRead {
     query: Query,
     /// The replicas that were asked before the others; none if all were asked at once.
     first_asked: Vec<ReplicaId>,
-    /// When the others are asked; none if they were.
+    /// When the other replicas will be asked; none if they have been asked already.
     others_at: Option<Instant>,
-    /// Whether the others were asked because these took too long.
+    /// Whether the other replicas were asked because those in `first_asked` took too long.
     is_overdue: bool,
 }
 
@@ -245,7 +245,7 @@ pub(super) struct Reads {
     /// The replicas that did not answer in time, and until when they are asked last.
     slow: BTreeMap<ReplicaId, Instant>,
     pub(super) arrivals: Arrivals,
-    /// Of the first answers to reads, if they are small.
+    /// The average time until the first answer to a read arrives. Only small answers count.
     round_trip: Latency,
     pub(super) accepted: AcceptedReads,
     /// The highest revision that a watch has accepted.
@@ -492,7 +492,7 @@ impl Reads {
             self.accepted.add(number, read.operation.clone(), result.clone(), answered);
         }
         if read.is_overdue {
-            // Replicas that were asked later have answered before these.
+            // Replicas that were asked later have answered before those that are still silent.
             let silent = read.first_asked.iter().filter(|id| read.answers.of(**id).is_none());
             self.slow.extend(silent.map(|replica| (*replica, now.plus(SLOW_FOR))));
         }

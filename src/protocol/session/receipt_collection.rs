@@ -91,7 +91,7 @@ pub(super) struct ReceiptCollector {
     committee: Committee,
     epoch: Epoch,
     settings: ClientSettings,
-    /// By the first number of the bundle.
+    /// The bundles that still lack receipts, each by its first number.
     pending: BTreeMap<RequestNumber, Pending>,
     closed: Vec<RequestNumber>,
 }

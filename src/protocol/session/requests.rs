@@ -84,7 +84,8 @@ struct Operation {
     bundle: RequestNumber,
     digest: Digest,
     reports: Tally<Report>,
-    /// These are apart from the final replies, which we may still need from the same replicas.
+    /// The tentative replies. They are counted apart from the final replies, which we may still
+    /// need from the same replicas.
     tentative: Tally<TentativeReport>,
 }
 
@@ -102,7 +103,8 @@ struct Caller {
     /// `None` once the caller has abandoned its operations.
     ticket: Option<Ticket>,
     operations: usize,
-    /// `None` once the caller has been told that the outcome is unknown, or has abandoned them.
+    /// `None` once the caller has been told that the outcome is unknown, or has abandoned its
+    /// operations.
     deadline: Option<Instant>,
 }
 
@@ -521,8 +523,9 @@ impl Requests {
 
     /// Whether tentative replies can settle the operation with this number (TE-3).
     ///
-    /// After them, no replica may have executed it yet. But a receipt needs that, and so do the
-    /// callers of commands, and a follower of the ledger that asks for the present.
+    /// When a quorum has replied tentatively, it is possible that no replica has executed the
+    /// operation yet. But a receipt needs an executed operation, and so do the callers of commands,
+    /// and a follower of the ledger that asks for the present.
     pub(super) fn expects_tentative_reply(&self, number: RequestNumber) -> bool {
         let Some(operation) = self.open.get(&number) else { return false };
         let bundle = &self.bundles[&operation.bundle];

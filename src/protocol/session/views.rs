@@ -82,7 +82,7 @@ mod tests {
         }
     }
 
-    /// An epoch began.
+    /// A replica reports a lower view than before when a new epoch has begun.
     #[test]
     fn lower_view_replaces_earlier_report() {
         let mut views = Views::default();

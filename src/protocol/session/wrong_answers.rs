@@ -148,7 +148,7 @@ pub(super) fn contradicts_revision(accepted: &Blob, other: &Blob) -> bool {
     match wire::decode_untrusted(other) {
         Ok(KvResult::Done { outcome, .. }) => outcome != expected,
         Ok(KvResult::Refused(_)) => false,
-        // A true result of many empty ranges could look like that, too.
+        // A true result of many empty ranges could exceed the limit on memory, too.
         Err(Malformed::TooMuchMemory) => false,
         Err(_) => true,
     }

@@ -209,7 +209,7 @@ pub(super) fn put_client(tree: &mut Tree, client: ClientId, record: &ClientRecor
     let before = client_in(tree, client).map(|before| before.index_keys()).unwrap_or_default();
     let after = record.index_keys();
     for key in before.difference(&after) {
-        // The same command may have given it to another client.
+        // The same command may have given this key to another client.
         if tree.get(key).is_some_and(|owner| id_in(&owner.value.whole()) == client) {
             tree.remove(key, seq);
         }

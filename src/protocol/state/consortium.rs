@@ -9,7 +9,7 @@ use quorate_core::crypto::ClusterId;
 use quorate_core::name::Name;
 use quorate_core::wire::{self, List, MAX_BYTES, Wire};
 
-// They are the protocol's entries, so a restore does not carry them into the next cluster.
+// These are the protocol's entries, so a restore does not carry them into the next cluster.
 const CLUSTER: Frozen<&[u8]> = b"consortium/cluster";
 const PARTIES: Frozen<&[u8]> = b"consortium/parties";
 const RESTORED_BEFORE: Frozen<&[u8]> = b"consortium/restored";
@@ -32,7 +32,7 @@ impl Registry<'_> {
     }
 }
 
-/// Both are none in a state that runs without the protocol.
+/// `parties` and `restored_before` both return `None` in a state that runs without the protocol.
 impl RawSnapshot<'_> {
     pub fn parties(&self) -> Option<List<Name>> {
         let parties: List<Name> = self.decoded(PARTIES)?;

@@ -462,7 +462,8 @@ impl<'a> RawData<'a> {
         Entry::new(value, self.seq)
     }
 
-    /// Writes or removes a key of the tree. It counts last, so that a rollback knows the change.
+    /// Writes or removes a key of the tree. The work is counted last, so that a rollback knows the
+    /// change.
     fn replace(&mut self, key: Vec<u8>, entry: Option<Entry>) -> Option<Entry> {
         let mut walk = Walk { seq: self.seq, ..Walk::default() };
         let written = entry.as_ref().map(|entry| entry.value.len());

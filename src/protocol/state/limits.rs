@@ -23,7 +23,7 @@ pub struct RequestLimits {
     pub operation_bytes: u64,
     /// Maximum bytes of the service's data.
     pub data_bytes: u64,
-    /// The percentage of those that make up the quota of each party (CM-12).
+    /// The percentage of `data_bytes` that makes up the quota of each party (CM-12).
     pub party_percent: u64,
     /// Bytes of earlier versions of the data, above which the oldest are deleted.
     pub history_bytes: u64,

@@ -24,7 +24,7 @@ pub const MAX_PREVIOUS_RANGES: Frozen<usize> = 64;
 pub struct Position {
     /// All events up to this revision are before the position.
     pub through: u64,
-    /// So are this many events of the next revision.
+    /// This many events of the next revision are before the position, too.
     pub events: u32,
 }
 

@@ -19,7 +19,8 @@ const MARK: Frozen<&[u8; 16]> = b"quorate1 version";
 /// The number of parameters that later versions can add.
 pub const ADDED_PARAMETERS: Frozen<usize> = 16;
 
-/// The values of those parameters. Each is 0 until it is set, which means "as before its version".
+/// The values of the parameters that later versions add. Each is 0 until it is set, which means "as
+/// before its version".
 ///
 /// Their places are part of every encoding from the start. So a new parameter changes no cluster's
 /// id, and an old release can still decode a proposal that sets it, and refuse that like a new one.

@@ -42,46 +42,49 @@ pub const CLIENT_SHARE: Frozen<u64> = 8;
 /// A client with all rights may use half of the time for its ordered operations.
 pub(super) const ALL_RIGHTS_SHARE: Frozen<u64> = 2;
 
-/// Any operation, query or timer expiry.
+/// The base price of any operation, query or timer expiry.
 pub const OPERATION: Frozen<Work> = Work(2_000);
 
-/// Decoding and checking one part of an operation, or keeping one item in memory.
+/// The price of decoding and checking one part of an operation, or of keeping one item in memory.
 pub const ITEM: Frozen<Work> = Work(500);
 
-/// Looking up a key, or the start of a range.
+/// The price of looking up a key, or the start of a range.
 pub const READ: Frozen<Work> = Work(250);
 
-/// Reading from a value, besides its bytes. Values are scattered in memory.
+/// The price of reading from a value, besides its bytes. Values are scattered in memory.
 pub(super) const FETCH: Frozen<Work> = Work(150);
 
-/// Writing or removing a key.
+/// The price of writing or removing a key.
 pub const WRITE: Frozen<Work> = Work(1_000);
 
-/// Passing a branch of the tree.
+/// The price of passing a branch of the tree.
 pub const BRANCH: Frozen<Work> = Work(50);
 
-/// Changing a branch for the first time in a batch. The next checkpoint copies and hashes it.
+/// The price of changing a branch for the first time in a batch. The next checkpoint copies and
+/// hashes it.
 pub const STALE_BRANCH: Frozen<Work> = Work(1_000);
 
-/// A byte of a key that is looked up or written. The tree compares keys nibble by nibble.
+/// The price of a byte of a key that is looked up or written. The tree compares keys nibble by
+/// nibble.
 pub const KEY_BYTE: Frozen<Work> = Work(2);
 
-/// Passing one key of a range.
+/// The price of passing one key while iterating over a range.
 pub fn step(key: &[u8]) -> Work {
     Work(50 + key.len() as u64 / 4)
 }
 
-/// The branches of a walk that writes nothing.
+/// The price of the branches of a walk that writes nothing.
 pub(super) fn of_reading(walk: Walk) -> Work {
     BRANCH.times(walk.branches)
 }
 
-/// The branches of a walk that counts keys, which reads half of each one's children on average.
+/// The price of the branches of a walk that counts keys, which reads half of each one's children on
+/// average.
 pub(super) fn of_counting(walk: Walk) -> Work {
     of_reading(walk).times(8)
 }
 
-/// The branches of a walk that changes them.
+/// The price of the branches of a walk that changes them.
 pub(super) fn of_writing(walk: Walk) -> Work {
     of_reading(walk).plus(STALE_BRANCH.times(walk.stale_branches))
 }

@@ -65,7 +65,7 @@ pub(crate) struct Bell(Bound<Arc<Rings>>);
 
 struct Rings {
     numbers: Mutex<Vec<u64>>,
-    /// It holds one byte while there are numbers, so neither end ever blocks.
+    /// The socket holds one byte while `numbers` is not empty, so neither end ever blocks.
     reader: UnixStream,
     writer: UnixStream,
 }

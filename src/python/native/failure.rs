@@ -9,7 +9,7 @@ use quorate_state::Denial;
 
 pyo3::create_exception!(_native, NativeError, PyException);
 
-/// Each has the exception of the same name, with `Error` appended.
+/// Each kind has a Python exception of the same name, with `Error` appended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     Refused,
@@ -26,7 +26,7 @@ pub(crate) enum Kind {
 pub(crate) struct Failure {
     kind: Kind,
     message: String,
-    /// Only a refusal has these.
+    /// Only a refusal has a reason and a receipt.
     reason: String,
     pub(crate) receipt: Option<Vec<u8>>,
 }

@@ -43,7 +43,7 @@ pub(crate) struct Hold {
     state: Bound<State>,
     #[pyo3(get)]
     lease: u64,
-    /// Only a lock has these.
+    /// Only a lock has a token and a key.
     #[pyo3(get)]
     token: u64,
     #[pyo3(get)]
@@ -116,7 +116,7 @@ impl Hold {
                 let revoked = match Arc::try_unwrap(held) {
                     Ok(Held::Lease(lease)) => lease.revoke().await,
                     Ok(Held::Lock(lock)) => lock.unlock().await,
-                    // Somebody still waits for its loss.
+                    // Somebody still waits for the loss of the lease, and so shares it.
                     Err(_shared) => {
                         shared.client.lease(LeaseOperation::Revoke(lease)).await.map(drop)
                     }

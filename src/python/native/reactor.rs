@@ -44,7 +44,7 @@ struct Warnings(SyncSender<String>);
 
 impl Write for Warnings {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // An application that makes no calls fetches none. Then the first ones are enough.
+        // An application that makes no calls fetches no warnings. The first ones are then enough.
         let _ = self.0.try_send(String::from_utf8_lossy(line).trim().to_owned());
         Ok(line.len())
     }

@@ -94,7 +94,7 @@ impl Stream {
 
 #[pymethods]
 impl Stream {
-    /// Its result is `None` at the end.
+    /// Returns a call for the next entry. The call's result is `None` at the end of the stream.
     fn next(&self, returned: u64) -> Result<Call, Failure> {
         self.0.with(|state, reactor| {
             let state = Arc::clone(state);

@@ -52,7 +52,7 @@ pub(crate) struct Verdict {
     time: u64,
     epoch_has_ended: bool,
     is_cluster_restored: bool,
-    /// As JSON.
+    /// The report as JSON.
     report: String,
 }
 

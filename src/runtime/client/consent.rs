@@ -32,8 +32,8 @@ impl KeyValueClient {
         self.decide(ConsentOperation::Approve(number)).await
     }
 
-    /// Like [`KeyValueClient::approve`], with a receipt. That of the last approval proves the
-    /// change.
+    /// Like [`KeyValueClient::approve`], with a receipt. The receipt of the last approval proves
+    /// the change.
     pub async fn approve_with_receipt(
         &self,
         number: u64,

@@ -251,7 +251,8 @@ pub enum ConnectError {
          or they have been revoked or replaced; see 'quorate client list'"
     )]
     NotListed,
-    /// The configuration names no ID, and too few replicas have told the client. Has their reasons.
+    /// The configuration names no ID, and too few replicas have told the client its ID. The text
+    /// says why the attempts to ask them have failed.
     #[error("too few replicas have told this client its ID; check that the cluster runs:{0}")]
     UnknownId(String),
 }

@@ -37,8 +37,8 @@ impl KeyValueClient {
 /// [`Refusal::Compacted`](crate::Refusal::Compacted) means that the revision being read was deleted
 /// in the meantime. After an outage, you can call [`Items::next`] again.
 ///
-/// This is also a [`Stream`], for use with crates such as `futures`. That ends after its first
-/// error.
+/// This is also a [`Stream`], for use with crates such as `futures`. The stream ends after its
+/// first error.
 pub struct Items {
     client: KeyValueClient,
     page: Page,

@@ -50,7 +50,7 @@ fn empty_page() -> Blob {
 /// The genesis, and the proofs of all epochs that a client has followed.
 pub struct KnownEpochs {
     genesis: Arc<VerifiedGenesis>,
-    /// From epoch 1 on.
+    /// The proofs of the epochs, from epoch 1 on.
     pub proofs: Vec<EpochProof>,
 }
 

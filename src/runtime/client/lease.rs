@@ -80,8 +80,9 @@ impl KeyValueClient {
 #[derive(Default)]
 pub(crate) struct OpenLeases {
     times: BTreeMap<LeaseId, watch::Sender<LeaseTime>>,
-    /// A task that loses its lock through the closing will try to take it again at once, and that
-    /// new lease would outlive the client.
+    /// Whether the client is closing, and therefore refuses new leases. A task that loses its lock
+    /// through the closing will try to take it again at once, and that new lease would outlive the
+    /// client.
     is_closing: bool,
 }
 

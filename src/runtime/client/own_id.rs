@@ -12,10 +12,12 @@ use tokio::task::JoinSet;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Starts a client under each ID that a replica names, and returns the one whose ID is confirmed.
-/// With the word of a single replica, a faulty one could have the client refused by all others.
+/// If we took the word of a single replica, a faulty one could name a false ID, with which all
+/// other replicas would refuse the client.
 ///
 /// Usually, `f + 1` replicas confirm the ID. But an old cluster file may lead to only one replica,
-/// which then tells the client of the current members. So it is also enough that those serve it.
+/// which then tells the client of the current members. So it is also enough that those members
+/// serve the client under that ID.
 pub(crate) async fn connect(
     endpoint: &Endpoint,
     timeout: Duration,

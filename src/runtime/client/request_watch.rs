@@ -104,7 +104,7 @@ impl RequestWatch {
                 Ok(Some(request)) if request.awaited.contains(&self.party.to_string()) => {
                     return Ok(request);
                 }
-                // It was closed or decided while the caller was busy with earlier ones.
+                // The request was closed or decided while the caller was busy with earlier ones.
                 Ok(Some(request)) => drop(self.known.remove(&request.number)),
                 Ok(None) => {
                     let listed = self.next_listed().await?;

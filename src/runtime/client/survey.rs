@@ -108,7 +108,7 @@ pub async fn party_bytes(client: &Client, timeout: Duration) -> Option<u64> {
     let committee = epoch.committee();
     let survey = Survey { endpoint: client.endpoint.clone()?, epoch: Mutex::new(epoch), timeout };
     // Among the first quorum, a faulty replica and a slow one could hide the latest writes. Health
-    // checks wait for this, so the others get only a moment.
+    // checks wait for this survey, so the remaining replicas get only a moment.
     let answers: Responses<Timed<NodeStatus>> =
         survey.ask(ClientQuery::Status, Duration::from_millis(200)).await;
     let of_members = answers.into_iter().filter(|(id, _)| committee.has(*id));
@@ -262,8 +262,8 @@ impl Survey {
         };
         // An error means that some replicas are left out.
         let _ = tokio::time::timeout(wait_after_quorum, rest).await;
-        // The others still end within their timeout. Aborting them would make a correct replica log
-        // a failed handshake.
+        // The remaining queries still end within their timeout. Aborting them would make a correct
+        // replica log a failed handshake.
         queries.detach_all();
         responses
     }

@@ -292,7 +292,7 @@ impl RawCluster {
         if self.name.is_empty() || self.name.len() > MAX_NAME_BYTES {
             return Err(format!("name must have 1 to {MAX_NAME_BYTES} bytes"));
         }
-        // A line break in it could forge the line with which people compare the cluster's ID.
+        // A line break in the name could forge the line with which people compare the cluster's ID.
         if self.name.contains(char::is_control) {
             return Err("name must not contain control characters".to_owned());
         }

@@ -85,7 +85,7 @@ pub fn install_epochs(
     cluster: ClusterId,
     epoch_proofs: Vec<EpochProof>,
 ) -> Result<(), InstallError> {
-    // A link must stay a link.
+    // If the path is a symbolic link, we replace its target, so that the link stays a link.
     let path = path.canonicalize()?;
     let load_if_older = || {
         let current = ClusterFile::load(&path).map_err(io::Error::other)?;
@@ -125,7 +125,7 @@ fn lock(path: &Path, owner: u32) -> io::Result<File> {
         // Root may update the file of another user. It gives away only a lock that it has just
         // created.
         Ok(new) => fchown(&new, Some(owner), None).map(|()| new).inspect_err(|_| {
-            // The owner could not open it.
+            // The owner of the cluster file could not open a lock that still belongs to us.
             let _ = std::fs::remove_file(&path);
         })?,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => options.open(&path)?,

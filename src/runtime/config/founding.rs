@@ -314,7 +314,8 @@ fn check_founders(cluster: &str, founders: &[Founder]) -> Result<Committee, Foun
 pub(super) fn check_names(names: &[Name]) -> Result<Committee, FoundingError> {
     let mut seen = BTreeSet::new();
     for name in names {
-        // Output uses these for replicas without a name, and for no approval at all.
+        // The output of commands uses `replica-N` for a replica without a name, and `nobody` for no
+        // approval at all.
         if name.as_str() == "nobody" || name.as_str().starts_with("replica-") {
             return Err(FoundingError::Option(format!(
                 "the name {name} is reserved: choose another"
@@ -365,9 +366,9 @@ pub struct Joined {
     pub is_repeated: bool,
 }
 
-/// Checks that a cluster file lists the party of a directory exactly as it wrote, and writes the
-/// configuration of its replica and clients. `data` is the replica's data directory, as an absolute
-/// path.
+/// Checks that a cluster file lists the party of a directory exactly as its party file describes
+/// it, and writes the configuration of its replica and clients. `data` is the replica's data
+/// directory, as an absolute path.
 ///
 /// A party that a proposal added to a running cluster is not listed. It passes the number of its
 /// replica as `admitted`.

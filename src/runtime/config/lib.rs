@@ -79,7 +79,7 @@ pub enum ConfigError {
         /// The mistake.
         what: String,
     },
-    /// The file belongs to another kind of party.
+    /// The file is another kind of configuration file, such as a client's instead of a replica's.
     #[error(
         "{path} is the file of a {found}, but the file of a {wanted} is needed: correct the path, \
          which may also come from QUORATE_CONFIG"

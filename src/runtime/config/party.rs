@@ -123,14 +123,14 @@ impl Founder {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartyFile {
     founder: Founder,
-    /// By their fields.
+    /// The signatures, by the names of their fields in the file.
     signatures: BTreeMap<&'static str, Signature>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawParty {
-    /// [`require_version`] has checked it.
+    /// [`require_version`] has already checked the version.
     #[serde(rename = "protocol_version")]
     _version: u16,
     name: String,
@@ -243,7 +243,7 @@ fn require_version(text: &str) -> Result<(), VersionError> {
         #[serde(rename = "signatures")]
         _signatures: IgnoredAny,
     }
-    // The caller explains why another text is no party file.
+    // If the text is not a party file at all, the caller explains why.
     let Ok(declared) = toml::from_str::<Declared>(text) else { return Ok(()) };
     Format::Party.require_version(declared.protocol_version)
 }

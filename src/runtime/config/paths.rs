@@ -8,7 +8,7 @@ pub const CONFIG: &str = "config";
 /// Directory of the private keys.
 pub const KEYS: &str = "keys";
 
-/// Paths of a party's configuration and its two keys.
+/// Paths of the configuration and the two keys of a replica or client.
 pub fn paths(directory: &Path, stem: &str) -> [PathBuf; 3] {
     let keys = directory.join(KEYS);
     let config = directory.join(CONFIG).join(format!("{stem}.toml"));

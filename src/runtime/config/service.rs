@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 /// configuration says.
 #[derive(Clone, Default, Debug)]
 pub struct ServiceDirectories {
-    /// Has the service's own copy of the cluster file, and a replica's first voting key if `keys`
-    /// is set.
+    /// The directory with the service's own copy of the cluster file, and with a replica's first
+    /// voting key if `keys` is set.
     pub state: Option<PathBuf>,
-    /// Has copies of the private keys, which a service manager keeps from other users.
+    /// The directory with copies of the private keys, which a service manager keeps from other
+    /// users.
     pub keys: Option<PathBuf>,
 }
 

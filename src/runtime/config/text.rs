@@ -89,7 +89,7 @@ impl<'de> Deserialize<'de> for RawSize {
             toml::Value::String(text) => text.parse().ok().map(|Size(bytes)| bytes),
             _ => None,
         };
-        // The file must be able to hold it as a number.
+        // The size must fit into a TOML integer, so that a file can hold it as a number.
         bytes.filter(|bytes| i64::try_from(*bytes).is_ok()).map(RawSize).ok_or_else(|| {
             D::Error::custom(format!("{value} is not a size: write e.g. 65536 or \"4GiB\""))
         })

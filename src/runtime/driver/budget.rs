@@ -221,8 +221,8 @@ impl Budgets {
         }
     }
 
-    /// Waits until a sender may cause long work. Returns a permit for the spare thread if it got
-    /// that first, and none if it is within its budget.
+    /// Waits until a sender may cause long work. Returns a permit if the spare thread becomes free
+    /// first, and `None` if the sender is within its budget.
     pub(crate) async fn wait_for_thread(
         &self,
         source: MessageSource,

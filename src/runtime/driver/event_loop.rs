@@ -159,7 +159,8 @@ impl EventLoop {
             return Ok(LoopProgress::Stopped);
         }
 
-        // Even an idle replica comes here with each of its statuses, so damage needs no wake-up.
+        // Even an idle replica comes here whenever it sends its status, so the thread that finds
+        // damage need not wake the event loop.
         if let Some(seq) = host.disk().poll_repair()? {
             self.inputs.push_front(Input::LogDamaged(seq));
         }

@@ -96,7 +96,7 @@ pub struct Depth {
 
 struct Queue<T> {
     waiting: VecDeque<(T, Weight)>,
-    /// The number of places, filled or not, and their bytes.
+    /// The number of reserved slots, filled or not, and their bytes.
     places: usize,
     bytes: usize,
     room: Arc<Notify>,
@@ -201,7 +201,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Appends messages to their queues. A place without a message becomes free.
+    /// Appends messages to their queues. A slot without a message becomes free.
     pub(crate) fn fill(&self, places: impl IntoIterator<Item = (InboxSlot, Option<T>)>) {
         let mut queues = self.queues.lock();
         let was_empty = queues.is_empty();
@@ -426,7 +426,8 @@ mod invariants {
     use quorate_core::invariants::Inspection;
 
     impl<T> Inbox<T> {
-        /// `sizes` are those of all messages that have a place, here or in the pool.
+        /// `sizes` are those of all messages that have a slot, whether they wait here or in the
+        /// pool.
         pub(crate) fn check_invariants(
             &self,
             inspection: &mut Inspection,
@@ -475,8 +476,8 @@ mod invariants {
             inspection.recounted("the depth of the inbox", *depth, actual);
             inspection.recounted("the clients' bytes in the inbox", *clients_bytes, of_clients);
             inspection.at_most("turns in the inbox", turns.iter().count(), by_source.len());
-            // Only this node causes them: one for each checked batch, saved state and closed
-            // connection.
+            // Only this node causes urgent events: one for each checked batch, saved state and
+            // closed connection.
             inspection.at_most(
                 "urgent events",
                 urgent.len(),

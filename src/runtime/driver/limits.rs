@@ -22,18 +22,21 @@ pub struct QueueLimits {
     /// Waiting answers for one replica, or for all processes of one client. Further ones are
     /// dropped; the recipient asks again, or asks another replica.
     pub waiting_answers: usize,
-    /// Bytes of a message that its connection decodes. More are long work (LI-2), and so is the check
-    /// of more signed bytes.
+    /// Maximum bytes of a message that its connection decodes itself. Decoding a larger message is
+    /// long work (LI-2), and so is checking more signed bytes than this.
     pub inline_bytes: usize,
-    /// Signatures of a message that is checked together with others. More are long work.
+    /// Maximum signatures of a message that is checked together with others. Checking a message
+    /// with more signatures is long work.
     pub inline_signatures: usize,
     /// The work on clients' signatures that the event loop does itself, instead of waking a thread
     /// of the pool.
     pub inline_checks: Span,
-    /// Signatures that a thread of the pool checks at once. With more, each would hardly be cheaper.
+    /// Signatures that a thread of the pool checks at once. A larger job would hardly make each
+    /// signature cheaper.
     pub job_signatures: usize,
-    /// Whether a peer's connection checks that peer's signatures, instead of the event loop. On a
-    /// thread of its own, it is awake anyway. Otherwise it is cheaper to check a step's votes together.
+    /// Whether a peer's connection checks that peer's signatures, instead of the event loop. If the
+    /// connection runs on a thread of its own, that thread is awake anyway. Otherwise it is cheaper
+    /// to check a step's votes together.
     pub connections_check_votes: bool,
 }
 
@@ -53,8 +56,8 @@ impl QueueLimits {
         connections_check_votes: true,
     };
 
-    /// Without a spare core, a thread of the pool mostly displaces the event loop, and its small jobs
-    /// cost more for each signature. So it only gets what would hold up the votes.
+    /// Without a spare core, a thread of the pool mostly displaces the event loop, and its small
+    /// jobs cost more for each signature. So the pool only gets work that would hold up the votes.
     pub const FEW_CORES: QueueLimits = QueueLimits {
         inline_checks: Span::milliseconds(2),
         connections_check_votes: false,

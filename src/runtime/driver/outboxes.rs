@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 
-/// An outbox may hold this fraction of its client's limit without a check, which visits all of
-/// them.
+/// An outbox may hold this fraction of its client's limit before we check that limit. The check
+/// visits all outboxes of the client.
 const UNCHECKED_DIVISOR: usize = 256;
 
 /// The outboxes of one server.
@@ -24,7 +24,8 @@ pub struct Outboxes {
     /// The current epoch, whose version decides how messages are encoded (TR-6).
     epoch: Mutex<Option<Arc<ActiveEpoch>>>,
     peers: Mutex<BTreeMap<ReplicaId, Arc<Outbox>>>,
-    /// Replicas that get only messages to them alone, because they have left.
+    /// Replicas that have left. They get the messages that are addressed to them, but no
+    /// broadcasts.
     excluded: Mutex<BTreeSet<ReplicaId>>,
     clients: Mutex<BTreeMap<ClientProcess, ClientOutbox>>,
     bytes_to_replicas: AtomicU64,
@@ -109,7 +110,8 @@ impl Outboxes {
         let current = self.epoch.lock().clone();
         match current {
             Some(current) if current.number() == epoch => message.to_packed_frame(&current),
-            // Its recipients may still be in an earlier version.
+            // The message is not of the current epoch, so its recipients may still use an earlier
+            // protocol version.
             _ => message.to_frame(epoch),
         }
     }
@@ -127,7 +129,7 @@ impl Outboxes {
         }
     }
 
-    /// Sends these replicas only messages to them alone.
+    /// Leaves these replicas out of broadcasts. They still get messages that are addressed to them.
     pub(crate) fn exclude(&self, replicas: impl Iterator<Item = ReplicaId>) {
         *self.excluded.lock() = replicas.collect();
     }

@@ -41,7 +41,7 @@ impl SignatureCache {
         window: u64,
     ) -> SignatureCache {
         let valid = keys.map(|key| (key, Mutex::default())).collect();
-        // A window of votes, and as many proposals in a new-view.
+        // A generation has room for a window of votes, and for as many proposals in a new-view.
         SignatureCache { scheme, valid, generation_size: window.saturating_mul(2) }
     }
 
@@ -72,7 +72,7 @@ impl Scheme for SignatureCache {
             }
         }
 
-        // Outside a view change, all are new, and need not be copied.
+        // Outside a view change, all signatures are new, so the checks need not be copied.
         let are_valid = if unknown.len() == checks.len() {
             self.scheme.verify_all(checks)
         } else {

@@ -33,7 +33,8 @@ impl Turns {
         self.round.pop_front()
     }
 
-    /// Withdraws the turn of a source, if it has one. That is fast if it has just got it.
+    /// Withdraws the turn of a source, if it has one. This is fast if the source has just got its
+    /// turn.
     pub(crate) fn remove(&mut self, source: MessageSource) {
         for waiting in [&mut self.round, &mut self.peers, &mut self.clients] {
             if let Some(index) = waiting.iter().rposition(|other| *other == source) {

@@ -88,7 +88,7 @@ struct Side<'a> {
     epoch_proofs: Vec<EpochProof>,
     /// The highest number of a valid certificate.
     position: Seq,
-    /// By the number of the state that they follow.
+    /// The runs of batches, by the number of the state that each run follows.
     runs: BTreeMap<Seq, Run>,
     has_failed: bool,
     has_ended: bool,

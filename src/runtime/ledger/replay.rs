@@ -335,7 +335,8 @@ impl<S: Scheme + Clone> Replay<S> {
         if seq == self.reached {
             self.compare(&certificate)?;
         }
-        // The keys of an epoch can sign its first checkpoint again, but its proof has settled that.
+        // The keys of an epoch can sign its first checkpoint again, but the epoch's proof has
+        // already settled which state that checkpoint has.
         let proof = self.epoch_proofs.last().filter(|proof| proof.certificate.seq() == seq);
         if proof.is_some_and(|proof| !proof.has_checkpoint(&certificate)) {
             return Err(ReplayError::Diverged(seq));

@@ -348,8 +348,8 @@ fn refused(replica: String, address: &str, refusal: ConnectionRefusal) -> DialEr
     DialError::Refused { replica, address: address.to_string(), refusal }
 }
 
-/// Time after which an outgoing connection ends if nothing sent arrives. A new one may work at
-/// once, for example after a firewall has lost the old one.
+/// Time after which an outgoing connection ends if nothing that we send arrives. A new connection
+/// may work at once, for example after a firewall has lost the old one.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 /// Maximum unsent bytes in the kernel, which an urgent frame cannot overtake (TR-1).

@@ -35,7 +35,8 @@ struct FloodLog {
     /// The number of floods of each member, and under `None` of all addresses.
     totals: BTreeMap<Option<Principal>, u64>,
     members: BTreeMap<Principal, Instant>,
-    /// Only the latest ones, because an attacker may have any number.
+    /// The addresses that have flooded, and when. We keep only the latest ones, because an attacker
+    /// may have any number of addresses.
     addresses: VecDeque<(IpAddr, Instant)>,
     /// When a flood of any address was last counted.
     addresses_counted: Option<Instant>,

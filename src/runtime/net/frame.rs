@@ -39,7 +39,7 @@ const MIN_SHARED_FRAME_BYTES: usize = 1 << 10;
 /// kilobytes.
 const MIN_READ_BYTES: usize = 256;
 
-/// Reads of a frame that may be smaller.
+/// How many reads a frame may take beyond those that `MIN_READ_BYTES` allows for its size.
 const MAX_SMALL_READS: usize = 1_000;
 
 /// Why a connection can deliver no more frames.
@@ -188,7 +188,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 return Err(FrameError::TooLarge { claimed, limit: self.limit });
             }
             let is_complete = !is_piece || field & IS_LAST_PIECE != 0;
-            // Such pieces cost their sender nothing until the frame is complete.
+            // We refuse tiny pieces, because they cost their sender nothing until the frame is
+            // complete.
             if !is_complete && length < MIN_READ_BYTES {
                 return Err(FrameError::TooManyPieces);
             }

@@ -185,7 +185,7 @@ impl RawTls {
             Waste::Tickets => self.seal(HANDSHAKE, &SHORTEST_TICKET.repeat(900), 0),
             Waste::KeyUpdates => {
                 (0..16).for_each(|_| self.add_key_update());
-                // rustls takes this for data, and allows further updates.
+                // rustls takes an empty record for data, and then allows further updates.
                 self.seal(DATA, &[], 0);
             }
             Waste::Alerts => self.seal(ALERT, &USER_CANCELED, 0),

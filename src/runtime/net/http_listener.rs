@@ -39,7 +39,7 @@ pub struct HttpLimits {
 }
 
 impl HttpLimits {
-    /// Operators and their tools need far less.
+    /// The default limits. Operators and their tools need far less than these allow.
     pub const DEFAULT: HttpLimits =
         HttpLimits { connections: 64, anonymous: usize::MAX, deadline: Duration::from_secs(10) };
 }
@@ -52,7 +52,7 @@ pub async fn serve<L: Listener, F: Future + Send + 'static>(
     serve_connection: impl Fn(L::Stream, Stranger) -> F,
 ) {
     let mut tasks = JoinSet::new();
-    // The oldest first.
+    // The anonymous connections, the oldest first.
     let mut anonymous: VecDeque<(AbortHandle, Stranger)> = VecDeque::new();
     let waits = Counters::default();
     loop {

@@ -30,7 +30,7 @@ impl Listener for TcpListener {
 impl Listener for UnixListener {
     type Stream = UnixStream;
 
-    /// All its clients are on this host.
+    /// All clients of a Unix socket are on this host, so the loopback address pays for them.
     async fn next(&self) -> io::Result<(UnixStream, SocketAddr)> {
         let (stream, _) = self.accept().await?;
         Ok((stream, (Ipv4Addr::LOCALHOST, 0).into()))

@@ -75,7 +75,7 @@ pub struct MessageSummary {
     pub kind: MessageKind,
     pub view: Option<View>,
     pub seq: Option<Seq>,
-    /// Of the digest that the message names; for a request, of its signature.
+    /// The tag of the digest that the message names, or for a request, the tag of its signature.
     pub tag: Option<Tag>,
     /// The requests in the batch of a pre-prepare. Only the sender reports them.
     pub requests: Option<u32>,

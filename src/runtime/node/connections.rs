@@ -47,7 +47,7 @@ pub(super) struct ConnectionContext {
 pub(super) struct OutdatedClients(Mutex<BTreeMap<ClientId, usize>>);
 
 impl OutdatedClients {
-    /// A client refuses a status with too many values.
+    /// Maximum clients that a status names, because a client refuses a status with too many values.
     const MAX_NAMED: usize = 1_024;
 
     /// Lists a client for as long as its connection is served.
@@ -124,7 +124,7 @@ pub(super) async fn accept(mut acceptor: Acceptor, context: ConnectionContext) {
 
 fn check_for_shared_key(connection: &Connection, context: &ConnectionContext) {
     let Connection { principal, process, tls_key, address, .. } = *connection;
-    // A client may have many processes.
+    // We check only the keys of replicas, because a client may have many processes.
     let is_shared = matches!(principal, Principal::Replica(_))
         && context.published.shared_keys.lock().on_connection(tls_key, process, Instant::now());
     if is_shared && let Some(suppressed) = context.violations.count("shared_key") {

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 /// Minimum time without a sign of life after which a peer, or the event loop, counts as gone.
 const MIN_SILENCE: Duration = Duration::from_secs(3);
 
-/// The same in status intervals. An idle replica sends its status in every fifth one, so it may
-/// miss two.
+/// The time without a sign of life, counted in status intervals. An idle replica sends its status
+/// in every fifth interval, so it may miss two statuses.
 const SILENT_INTERVALS: u64 = 15;
 
 /// The standing of this replica.

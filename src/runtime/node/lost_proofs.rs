@@ -52,7 +52,7 @@ pub(super) async fn fetch(
     }
 }
 
-/// Completes the chain from one peer, unless that lies or disconnects.
+/// Completes the chain of epoch proofs from one peer, unless that peer lies or disconnects.
 async fn ask(
     mut lost: LostProofs,
     outbox: &Outbox,

@@ -41,7 +41,8 @@ use tokio::task::JoinSet;
 /// only compete with it.
 const FEW_CORES: usize = 2;
 
-/// So many threads check signatures several times as fast as the event loop handles their requests.
+/// This many threads check signatures several times as fast as the event loop handles the signed
+/// requests.
 const MAX_POOL_THREADS: usize = 8;
 
 /// The resources that the node takes from the caller of [`NodeBuilder::start`].

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Shorter waits are normal under load, and too short for the rate of our samples.
 const MIN_WAIT: Span = Span::milliseconds(500);
 
-/// Longer than a round of default terms.
+/// For how long a wait is remembered. This is longer than a round of default terms.
 const MEMORY: Span = Span::seconds(600);
 
 /// A request reaches the backups at slightly different times. So the others may end the view when
@@ -22,7 +22,8 @@ const NEARLY_DUE_PERCENT: u64 = 95;
 
 #[derive(Default)]
 pub(super) struct Waits {
-    /// By primary and party, each with the last time that a wait came near its longest one.
+    /// The recent waits by primary and party, each with the last time that a wait came near its
+    /// longest one.
     recent: BTreeMap<u16, BTreeMap<String, (WaitStatus, Instant)>>,
     oldest: Option<OldestRequest>,
 }

@@ -34,7 +34,7 @@ pub fn keep_descendants() -> io::Result<()> {
     Ok(rustix::process::set_child_subreaper(Some(getpid()))?)
 }
 
-/// Failure costs only speed.
+/// Lowers the priority of the calling thread. A failure costs only speed, so we ignore it.
 pub fn lower_priority_of_thread(niceness: i32) {
     let _ = rustix::process::nice(niceness);
 }
@@ -45,7 +45,7 @@ pub fn forbid_core_dumps() -> io::Result<()> {
     Ok(rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
-/// Failure costs only speed and memory.
+/// Disables transparent huge pages. A failure costs only speed and memory, so we ignore it.
 pub fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }

@@ -17,7 +17,8 @@ pub fn ignored_signals() -> Option<u64> {
     u64::from_str_radix(&own_status("SigIgn:")?, 16).ok()
 }
 
-/// Since Linux 6.2, the size of this directory is the count, which saves listing thousands of them.
+/// Counts the open files of this process. Since Linux 6.2, the size of `/proc/self/fd` is that
+/// count, which saves listing thousands of files.
 pub fn open_files() -> Option<u64> {
     const DIRECTORY: &str = "/proc/self/fd";
     match fs::metadata(DIRECTORY).ok()?.len() {

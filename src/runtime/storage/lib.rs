@@ -176,7 +176,7 @@ pub struct Storage {
     _lock: Option<Lock>,
 }
 
-/// The store of the states, and those that it has.
+/// The store of the states, and the states that it holds.
 type OpenStates = (Box<dyn StateStore>, BTreeMap<Seq, Tree>);
 
 impl Storage {

@@ -72,7 +72,7 @@ pub(super) struct Checksums(Mutex<Known>);
 #[derive(Debug)]
 struct Known {
     length: u64,
-    /// By their offsets.
+    /// The checksums of the blocks, by their offsets in the file.
     blocks: BTreeMap<u64, Block>,
 }
 
@@ -101,7 +101,8 @@ impl Known {
         })
     }
 
-    /// Notes the content of unknown blocks. Returns whether that of the others is as expected.
+    /// Notes the content of unknown blocks. Returns whether the known blocks have the expected
+    /// content.
     fn learn(&mut self, offset: u64, bytes: &[u8]) -> bool {
         let agrees = self.agrees_with(offset, bytes);
         if offset.is_multiple_of(BLOCK_BYTES as u64) {

@@ -192,7 +192,7 @@ impl Search<'_> {
     }
 }
 
-/// Reduces the cluster to this many replicas, with at max `f` byzantine ones.
+/// Reduces the cluster to this many replicas, with at most `f` byzantine ones.
 fn keep_replicas(plan: &mut Plan, replicas: u16) {
     let is_kept = |id: &ReplicaId| id.0 < replicas;
     plan.replicas = replicas;

@@ -85,7 +85,8 @@ impl Cluster {
         for (id, attack) in self.attacks.iter().filter(|_| !self.allows_idle) {
             findings.extend(verdict::find_idle(*id, attack.kind, attack.met() > 0));
         }
-        // Only now, because a paused liar would otherwise lie to an application that has gone.
+        // We resume the replicas only now, because a paused liar would otherwise lie to an
+        // application that has gone.
         for id in self.ids() {
             self.resume(id)?;
         }

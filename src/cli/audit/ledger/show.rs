@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size of the text above which it is printed. Escaped bytes take far more memory than held
-/// ones.
+/// Buffered text is printed once it exceeds this size, because escaped bytes take far more memory
+/// than the operations that are held back.
 const MAX_TEXT_BYTES: usize = 64 << 10;
 
 /// How often `--follow` looks for new records.

@@ -24,7 +24,8 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Names have whole seconds.
+/// Snapshots are named after their time in whole seconds, so a shorter interval would repeat a
+/// name.
 const MIN_INTERVAL: Span = Span::seconds(1);
 
 /// Pause after a failure. It doubles up to the interval, because each attempt may download the

@@ -175,7 +175,7 @@ impl Survey {
         }
     }
 
-    /// Checks the leases of the keys and these others, and the totals.
+    /// Checks the leases of the keys, the further leases in `ids`, and the totals.
     pub(super) async fn finish(
         self,
         mut ids: BTreeSet<LeaseId>,

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 #[derive(Debug)]
 pub(super) struct Process {
-    /// Since the Unix epoch.
+    /// When the process started, as the time since the Unix epoch.
     started: Duration,
 }
 

@@ -68,7 +68,7 @@ pub(crate) struct Connection {
 
 pub(crate) enum Endpoint {
     Tcp(SocketAddr),
-    /// With its URL.
+    /// A Unix socket, with its URL.
     Socket(String),
 }
 

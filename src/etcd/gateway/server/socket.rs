@@ -82,7 +82,7 @@ impl Drop for PathLock {
         // If the directory was replaced, the path may be another gateway's by now.
         let id = |file: io::Result<Metadata>| file.ok().map(|file| (file.dev(), file.ino()));
         if id(self.lock.metadata()) == id(fs::metadata(lock_path(&self.path))) {
-            // If it stays, the next gateway replaces it.
+            // If the socket's file cannot be removed, the next gateway replaces it.
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -99,7 +99,8 @@ impl PrivateSocket {
         require_private_directory(path)?;
         let claim = claim(path).await?;
 
-        // Nobody can connect before `listen`, so the mode that the umask gives it does no harm.
+        // Nobody can connect before `listen`, so the mode that the umask gives the socket does no
+        // harm.
         let socket = UnixSocket::new_stream().map_err(&failure)?;
         socket.bind(path).map_err(&failure)?;
         if group.is_some() {

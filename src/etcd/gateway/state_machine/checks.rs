@@ -52,7 +52,7 @@ struct Ordered {
 
 #[derive(Default)]
 pub(super) struct Checks {
-    /// Those who wait for the next check. None if no check is wanted.
+    /// The actors that wait for the next check. None if no check is wanted.
     next: Option<Vec<Actor>>,
     groups: BTreeMap<u64, Group>,
     /// The groups whose own check is in flight.
@@ -198,7 +198,7 @@ impl Checks {
     }
 
     fn finish(&mut self, number: u64, result: Result<Check, Error>, context: &mut Context) {
-        // It may have timed out during an ordered check.
+        // The group may have timed out during an ordered check.
         let Some(Group { actors, sent }) = self.groups.remove(&number) else { return };
         self.undecided.remove(&number);
         context.end(Actor::Group(number));

@@ -177,7 +177,7 @@ pub(crate) enum Output {
 /// A gateway sets only the first three. The tests also shrink the others, to reach them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Of a request to the cluster.
+    /// The timeout of a request to the cluster.
     pub(crate) timeout: Span,
     pub(crate) mirror_bytes: usize,
     pub(crate) serializable_age: Option<Span>,

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(super) struct Lists {
     sent: BTreeSet<Ticket>,
-    /// By the numbers of their tickets, which is the order of their arrival.
+    /// The pages that wait, keyed by their tickets' numbers, and so in the order of their arrival.
     waiting: BTreeMap<u64, (Ticket, Range)>,
 }
 

@@ -18,7 +18,8 @@ impl ChangedClients {
         ChangedClients(state.clients_since(Some(Seq(batch.seq.0.saturating_sub(1)))).collect())
     }
 
-    /// If the operation revoked clients with their owner (CM-11), all that its batch revoked.
+    /// If the operation revoked clients together with their owner (CM-11), returns all clients that
+    /// its batch revoked.
     pub fn revoked_by(&self, operation: &ExecutedOperation) -> Vec<Blob> {
         let has_cascaded =
             operation.change.as_ref().is_some_and(|change| change.applied.also_revoked > 0);

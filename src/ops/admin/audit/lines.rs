@@ -116,7 +116,8 @@ impl OperationLines<'_> {
         let lines =
             changes.filter(|(event, _)| self.is_shown(&event.key)).map(|(event, change)| {
                 let line = change_line(&change, Some(&event.key));
-                // The key's deletion will not name the client that has attached it.
+                // We show the lease here, because the line for the key's deletion will not name the
+                // client that attached the key.
                 match event.item.as_ref().map(|item| item.lease) {
                     None | Some(LeaseId::NONE) => line,
                     Some(lease) => format!("{}  (lease {lease})\n", line.trim_end()),

@@ -24,7 +24,7 @@ const MAX_HELD_BYTES: usize = 64 << 20;
 /// The memory that a held operation or key takes besides its bytes, roughly.
 const OVERHEAD_BYTES: usize = 200;
 
-/// Turns the events of an [`LedgerAudit`] into entries. Drain it after each event.
+/// Turns the events of a [`LedgerAudit`] into entries. Drain it after each event.
 pub struct Search<'a> {
     filter: &'a OperationFilter,
     encoding: Encoding,

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 #[derive(Serialize)]
 pub struct RestoreReport {
-    /// The same for people.
+    /// The same report as text for people.
     #[serde(skip)]
     pub text: String,
     from_cluster: Digest,
@@ -174,7 +174,7 @@ impl Restore {
     /// Anyone can write a label, so the disks are not counted: only the operator knows who supplied
     /// them.
     fn describe_disks(&self) -> Vec<String> {
-        // So many disks share one with every quorum.
+        // Any set of `needed` disks shares at least one replica with every quorum.
         let size = self.restored.committee.size();
         let needed = size - self.restored.committee.quorum() + 1;
         let warning = format!(

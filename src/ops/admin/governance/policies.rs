@@ -25,7 +25,7 @@ pub struct ListedPolicy {
     prefix: Option<String>,
     prefix_hex: String,
     policy: &'static str,
-    /// Only a consent policy has these.
+    /// Only a consent policy has a number of needed consents.
     needed: Option<u16>,
     parties: Vec<Name>,
     since_change: u64,

@@ -73,7 +73,8 @@ pub enum HealthCause {
     Side(Side),
     /// `W` replicas report a flood of TLS records or connections.
     Flood { from: FloodSender },
-    /// So few replicas report this that all of them may be lying. So it does not say about whom.
+    /// So few replicas make this claim that all of them may be lying. So the cause does not say
+    /// whom they accuse.
     Unconfirmed { claim: Allegation, reported_by: BTreeSet<ReplicaId> },
     /// The replicas that respond form groups without connections between them.
     Partition(Vec<BTreeSet<ReplicaId>>),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 const PARTIES: [&str; 4] = ["acme", "bolt", "cora", "dune"];
 
-/// Nobody must read these if the replicas cannot end the outage.
+/// The output must not contain these phrases if the replicas cannot end the outage.
 const PROMISES_OF_A_REPAIR: [&str; 5] =
     [": wait", "is waiting for", "do not restart", "fetches the", "member recover"];
 

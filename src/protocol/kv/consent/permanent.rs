@@ -36,7 +36,7 @@ pub(crate) struct PermanentEntry {
     pub(crate) client: ClientId,
     /// The parties in the order of their consents. So the proposer is the first.
     pub(crate) parties: List<Name>,
-    /// Without its bytes; none for a deletion.
+    /// The digest and size of the new value, without its bytes; none for a deletion.
     pub(crate) value: Option<RecordedValue>,
 }
 
@@ -93,7 +93,7 @@ fn bytes_of_party(snapshot: &RawSnapshot<'_>, party: &Name) -> u64 {
 /// The entries of a request that is about to be executed.
 pub(super) struct NewEntries {
     proposer: Name,
-    /// Each with its key in the state.
+    /// The new entries, each with its key in the state.
     entries: Vec<(Vec<u8>, PermanentEntry)>,
 }
 

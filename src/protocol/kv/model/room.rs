@@ -58,7 +58,7 @@ impl Store {
             + self.permanent_bytes(|proposer| party.party() == Some(proposer))
     }
 
-    /// Counts the permanent entries of a request, if they have room. Deletions always have.
+    /// Counts the permanent entries of a request, if they have room. A deletion always has room.
     pub(super) fn add_permanent(
         &mut self,
         proposer: &Name,

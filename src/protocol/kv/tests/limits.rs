@@ -22,7 +22,7 @@ fn draw_client(random: &mut Random) -> ClientRecord {
     }
 }
 
-/// About the bytes of a few short keys, so that some sums are exactly this.
+/// Draws a limit of about the bytes of a few short keys, so that some sums reach it exactly.
 fn draw_bytes(random: &mut Random) -> u64 {
     let keys = random.between(1, 6);
     200 * keys + random.between(keys, 3 * keys)

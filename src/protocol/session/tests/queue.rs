@@ -6,7 +6,7 @@ use crate::pacing::{MAX_BUNDLES, USUAL_BUNDLES};
 /// Too large for the control lane, and too small to fill a bundle.
 const DATA: &str = "an operation with 27 bytes.";
 
-/// With these, no retry falls between two bundles.
+/// With these settings, no retry falls between two bundles.
 const PATIENT: ClientSettings = ClientSettings {
     retry_interval: Span::seconds(1),
     max_retry_interval: Span::seconds(1),

@@ -6,7 +6,7 @@ fn answer(result: &str, changed: u64) -> ToClient {
     read_answer("get", result.into(), changed)
 }
 
-/// Takes the outgoing messages. Returns whether the read was among them as an is_ordered request.
+/// Takes the outgoing messages. Returns whether the read was among them as an ordered request.
 fn is_ordered(client: &mut TestClient) -> bool {
     let requests = client.requests();
     requests.iter().any(|(_, request)| *request.operations == [Blob::from("get")])

@@ -37,27 +37,29 @@ const NEVER: &[&str] = &[
     "faulty_replicas_cannot_forge_a_receipt",
 ];
 
-/// These name the replicas that the nonce selects. Those do not move on with the primary.
+/// Tests that name the replicas that the nonce selects. Those replicas do not move on with the
+/// primary.
 const NOT_IN_LATER_VIEW: &[&str] = &["::watches::", "earlier_data_is_read_from_few_replicas"];
 
-/// A new epoch rightly changes what these observe.
+/// A new epoch rightly changes what these tests observe.
 const NOT_ACROSS_EPOCHS: &[&str] = &[
-    // It asks everybody at once, and they count who is asked, and when.
+    // In a new epoch the session asks everybody at once, and these tests count who is asked, and
+    // when.
     "earlier_data_is_read_from_few_replicas",
     "large_request_waits_for_a_limited_time",
     "outcome_is_unknown_after_timeout_until_replies_arrive",
     "replica_that_cannot_sign_yet_triggers_one_early_retry",
     "retry_follows_the_latency",
-    // It chooses new carriers, and grants new credit.
+    // In a new epoch the session chooses new carriers, and grants new credit.
     "carriers",
     "credit_returns_within_a_revision",
-    // One of its liars would be a former member.
+    // One of this test's liars would be a former member.
     "only_final_replies_can_be_wrong_answers",
-    // The repeated refusal would also refuse its second request.
+    // The repeated refusal would also refuse this test's second request.
     "bundle_with_receipts_is_signed_again_whole",
 ];
 
-/// These take most of the time.
+/// These tests take most of the time.
 const SLOW: &[&str] =
     &["::random::", "::callers::", "receipts_are_valid", "too_many_untaken", "large_lies"];
 
@@ -108,12 +110,13 @@ pub(super) struct Situation {
     later_epoch: Option<Arc<ActiveEpoch>>,
     /// The watches whose streams that epoch has restarted.
     restarted: Vec<RequestNumber>,
-    /// Whether it has restarted the query for `valid_from`, which takes the next nonce.
+    /// Whether the later epoch has restarted the query for `valid_from`, which takes the next
+    /// nonce.
     has_skipped_nonce: bool,
     messages_until_next_epoch: Option<usize>,
-    /// What the replicas have said until then.
+    /// What the replicas have said before the next epoch begins.
     said: Vec<(u16, ToClient)>,
-    /// What the session had sent them, unless the test has taken it.
+    /// What the session had sent the replicas by then, unless the test has taken it.
     untaken: Vec<(Recipient, ClientMessage)>,
 }
 
@@ -200,7 +203,7 @@ impl TestClient {
             }
         }
         for (replica, message) in take(&mut self.situation.said) {
-            // Its request may have ended meanwhile.
+            // The request that this message answers may have ended meanwhile.
             let _ = self.deliver(replica, message);
         }
     }

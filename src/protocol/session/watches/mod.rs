@@ -208,7 +208,7 @@ impl Watches {
         self.open.get_mut(&id)?.take_progress()
     }
 
-    /// Sends the grants that are due, and replaces a carrier if that is.
+    /// Sends the grants that are due, and replaces a carrier if that is due, too.
     pub(super) fn on_tick(&mut self, now: Instant, arrivals: &Arrivals, out: &mut Output) {
         self.check_carriers(now, arrivals, out);
         for watch in self.open.values_mut() {

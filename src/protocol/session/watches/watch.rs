@@ -28,7 +28,7 @@ pub(super) struct Watch {
     /// The credit of each stream, and the bound of `ready_cost`.
     credit: u64,
     streams: BTreeMap<ReplicaId, Stream>,
-    /// The streams that were started so far. So no two of them have the same id.
+    /// Counts the starts of streams, so that no two streams of a replica have the same id.
     restarts: u64,
     accepted: Position,
     /// The accepted events that the caller has not taken.

@@ -67,7 +67,8 @@ impl State {
         let service = &*self.service;
         // Padding must not buy a long stall, so the size pays for at most one cap of work.
         let is_prepaid = self.work < CAP && self.debts.is_prepaid(context);
-        // This comes before decoding and rights, because a refusal for debt is free.
+        // We check the debt before we decode the operation or check rights, because a refusal for
+        // debt is free.
         let is_renewal = || {
             require_version(operation, context.protocol_version).is_ok()
                 && service.is_renewal(operation)

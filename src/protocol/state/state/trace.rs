@@ -20,7 +20,7 @@ pub struct ExecutionStep {
     pub writes: Vec<KeyWrite>,
 }
 
-/// What caused a [`ExecutionStep`].
+/// What caused an [`ExecutionStep`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StepCause {
     /// A client's operation. Its result may be a refusal by the service.

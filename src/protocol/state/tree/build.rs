@@ -29,7 +29,8 @@ struct OpenBranch {
     slots: Vec<Slot>,
 }
 
-/// Builds a tree from sorted entries. It hashes nothing, so that several threads can do that.
+/// Builds a tree from sorted entries. It hashes nothing, so that several threads can share the
+/// hashing afterwards.
 struct Builder<'a> {
     stamps: &'a Stamps,
     /// The branches on the path to the last entry, the root first.

@@ -90,7 +90,7 @@ impl<'a> Side<'a> {
         prefix.iter().map(|nibble| Step::nibble(*nibble)).chain(ends)
     }
 
-    /// The same node, seen from a position descendant down.
+    /// The same node, seen from a position further down.
     fn skip(self, steps: usize) -> Side<'a> {
         Side { slot: None, skipped: self.skipped + steps, ..self }
     }

@@ -276,8 +276,8 @@ impl TreeDownload {
 
     /// Continues with another target, and reuses the downloaded data.
     ///
-    /// A branch that is kept brings its cuts back, for all sources. So of those whose cuts are
-    /// unconfirmed, only the complete slots are kept.
+    /// A branch that is kept brings its cuts back, for all sources. So if the cuts of a branch are
+    /// unconfirmed, only its complete slots are kept.
     pub fn retarget(self, target: Digest, cuts: &Cuts) -> TreeDownload {
         let TreeDownload { open, local, earlier, complete, parts, bytes, target: former, .. } =
             self;

@@ -68,7 +68,7 @@ pub(crate) struct Walk {
     /// The sequence number of the access, if it is a change.
     pub(crate) seq: Seq,
     pub(crate) branches: u64,
-    /// Those of the branches that last changed before `seq`.
+    /// How many of the passed branches last changed before `seq`.
     pub(crate) stale_branches: u64,
 }
 

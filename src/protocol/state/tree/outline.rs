@@ -59,7 +59,7 @@ pub(super) struct Digests {
     pub(super) of_values: Vec<Digest>,
 }
 
-/// Also returns the digests of the values, for a caller that keeps them.
+/// Like `digests`, but also returns the digests of the values, for a caller that keeps them.
 pub(super) fn digests_and_values(items: &[Item]) -> Result<Digests, InvalidShape> {
     let mut of_values = vec![Digest::default(); items.len()];
     let mut digests = vec![Digest::default(); items.len()];

@@ -43,7 +43,7 @@ struct PartBuilder<'a> {
     items: Vec<Item>,
     /// The remaining slots of the open branches.
     open: Vec<std::slice::Iter<'a, Slot>>,
-    /// Nodes that have not changed since are omitted.
+    /// Nodes that have not changed since this sequence number are omitted.
     since: Option<Seq>,
     /// The free bytes, after reserving space for the digests of all open slots and for accepted
     /// leaves.

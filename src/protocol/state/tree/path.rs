@@ -169,7 +169,7 @@ impl Prefix {
         (Step::nibble(self.0[common]), Prefix(SmallVec::from_slice(&self.0[common + 1..])))
     }
 
-    /// The prefix of a branch that replaces its parent. This is the parent's prefix.
+    /// The prefix of a branch that replaces its parent. `self` is the parent's prefix.
     pub(super) fn join(&self, step: Step, rest: &Prefix) -> Prefix {
         let own = self.0.iter().copied();
         Prefix(own.chain(step.as_nibble()).chain(rest.0.iter().copied()).collect())

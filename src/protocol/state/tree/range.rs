@@ -151,7 +151,7 @@ pub struct Entries<'a> {
     /// The next slots on the paths to both bounds, each with the depth below it.
     first: Option<(&'a Slot, usize)>,
     last: Option<(&'a Slot, usize)>,
-    /// Entries that have not changed since are omitted.
+    /// Entries that have not changed since this sequence number are omitted.
     since: Option<Seq>,
     walk: Walk,
 }
@@ -170,7 +170,8 @@ impl<'a> Entries<'a> {
         entries
     }
 
-    /// Omits the entries that have not changed after a number. The cost depends on the others.
+    /// Omits the entries that have not changed after a number. The cost depends on the entries that
+    /// have changed.
     pub fn changed_after(self, seq: Seq) -> Entries<'a> {
         Entries { since: Some(seq), ..self }
     }

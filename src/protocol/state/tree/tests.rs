@@ -59,7 +59,7 @@ pub(super) fn tree_of(changes: &[Change]) -> Tree {
     tree
 }
 
-/// A tree with `count` pseudo-random keys of sixteen bytes.
+/// A tree with this many pseudo-random keys of sixteen bytes.
 pub(super) fn grown(entries: u64) -> Tree {
     let mut tree = Tree::new();
     for number in 0..entries {
@@ -297,7 +297,8 @@ fn put_panics_on_key_above_maximum_length() {
     Tree::new().put(&[0; MAX_KEY_BYTES + 1], Blob::default(), Seq(1));
 }
 
-/// Recursion by this depth would overflow the stack of the tests. Their time grows with its square.
+/// Recursion by this depth would overflow the stack of the tests. The time of the tests grows with
+/// the square of the depth.
 pub(super) const NESTED_BYTES: usize = 1_024;
 
 /// Keys that each begin with the previous one, which creates a branch for every nibble.

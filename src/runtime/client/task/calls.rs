@@ -26,8 +26,8 @@ impl ClientTask {
     /// Whether the task accepts more calls for this lane. If not, it stops reading that lane's
     /// channel, so callers have to wait.
     pub(super) fn has_room(&self, lane: Lane) -> bool {
-        // The calls in `waiting` come from the other channel than data. They may have begun later,
-        // so data that waited behind them could miss its deadline.
+        // The calls in `waiting` come from the channel of commands, and not from that of data. They
+        // may have begun later, so a data call that waited behind them could miss its deadline.
         (lane == Lane::Data || self.calls.waiting.is_empty()) && self.session.has_room(lane)
     }
 

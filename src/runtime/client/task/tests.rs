@@ -70,7 +70,7 @@ fn connections() -> Connections {
 
 fn task(connections: Connections) -> ClientTask {
     let genesis = genesis();
-    // The task's time stands still until then, so no bundle becomes due on a slow machine.
+    // The task's time stands still until `began`, so no bundle becomes due on a slow machine.
     let began = tokio::time::Instant::now() + Duration::from_secs(3_600);
     ClientTask::new(session(&genesis), connections, began, None)
 }
@@ -148,7 +148,7 @@ async fn write_that_was_sent_stays_unknown_whatever_becomes_of_the_connections()
     }
 }
 
-/// So many connections in each state.
+/// Creates the given number of connections in each state.
 fn peers_in_states(refused: u16, unreachable: u16, dialing: u16) -> Arc<PeerConnections> {
     let peers = PeerConnections::idle((0..refused + unreachable + dialing).map(ReplicaId));
     let why = Disconnection::new(DisconnectCause::Ended, "any reason");

@@ -41,7 +41,7 @@ use tokio::sync::Notify;
 
 #[derive(Default)]
 pub(crate) struct SignaturePool {
-    /// Its holder may lock the inbox, but not the other way round.
+    /// Whoever holds this lock may also lock the inbox, but not the other way round.
     queue: Mutex<Queue>,
     filled: Notify,
 }
@@ -86,7 +86,8 @@ impl Server {
         }
     }
 
-    /// Returns the verdicts on small batches at once. Those on others come through the inbox.
+    /// Returns the verdicts on small batches at once. The verdicts on larger batches come through
+    /// the inbox.
     pub(crate) fn submit_batches(&self, batches: Vec<UnverifiedBatch>) -> Vec<BatchVerdict> {
         let verifier = self.verifier();
         let signatures = batches.iter().map(UnverifiedBatch::signatures).sum();
@@ -177,8 +178,8 @@ impl Server {
                     messages.into_iter().unzip();
                 let verified = self.verify(events);
 
-                // We keep the lock until they are in the inbox. Otherwise a later message could
-                // find no line here, and overtake them.
+                // We keep the lock until the messages are in the inbox. Otherwise a later message
+                // could find no line here, and overtake them.
                 let mut queue = self.pool.queue.lock();
                 self.inbox
                     .fill(sources.into_iter().map(|source| queue.finish(source)).zip(verified));
@@ -230,7 +231,8 @@ impl Server {
         self.inbox.fill(queue.discard(source).into_iter().map(|place| (place, None)));
         self.wake_taker(queue);
 
-        // Dropped messages cause no step, after which the event loop would do this.
+        // The event loop grants idle time after a step, but dropped messages cause no step. So we
+        // grant it here.
         self.grant_time_if_idle();
     }
 }

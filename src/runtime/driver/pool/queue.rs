@@ -19,17 +19,19 @@ pub(super) enum Job {
 /// The messages of one source.
 #[derive(Default)]
 struct Line {
-    /// The places of those that a thread is checking. Meanwhile the source has no turn.
+    /// The inbox slots of the messages that a thread is checking. Meanwhile the source has no turn.
     in_job: VecDeque<InboxSlot>,
     waiting: VecDeque<(InboxSlot, Event)>,
 }
 
 #[derive(Default)]
 pub(super) struct Queue {
-    /// Bounded, because each message has a place in the inbox.
+    /// The line of each source. The lines are bounded, because each message has a slot in the
+    /// inbox.
     lines: BTreeMap<MessageSource, Line>,
     turns: Turns,
-    /// Bounded, because the replica waits for at most one batch for each number in its window.
+    /// The parts of batches. Their number is bounded, because the replica waits for at most one
+    /// batch for each number in its window.
     parts: VecDeque<BatchPart>,
     /// The estimated work for all that is in no job yet.
     backlog: Span,
@@ -115,7 +117,8 @@ impl Queue {
             }
         }
 
-        // If another thread took their next messages, it might end first (TR-2).
+        // These sources get no turn during the job. If another thread took their next messages,
+        // that thread might finish first (TR-2).
         for source in sources {
             if !self.lines[&source].waiting.is_empty() {
                 self.turns.remove(source);
@@ -124,8 +127,8 @@ impl Queue {
         (Job::Messages(messages), work)
     }
 
-    /// Returns the place of the source's oldest message in a job. After its last one, the source
-    /// gets turns again.
+    /// Returns the inbox slot of the source's oldest message in a job. After its last such message,
+    /// the source gets turns again.
     pub(super) fn finish(&mut self, source: MessageSource) -> InboxSlot {
         let line = self.lines.get_mut(&source).expect("a line stays during its job");
         let place = line.in_job.pop_front().expect("each message of a job has a place");
@@ -139,7 +142,7 @@ impl Queue {
         place
     }
 
-    /// Drops the messages of a source that are in no job, and returns their places.
+    /// Drops the messages of a source that are in no job, and returns their inbox slots.
     pub(super) fn discard(&mut self, source: MessageSource) -> Vec<InboxSlot> {
         let Some(line) = self.lines.get_mut(&source) else { return Vec::new() };
         let places = Vec::from_iter(line.waiting.drain(..).map(|(place, _)| place));

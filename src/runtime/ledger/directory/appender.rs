@@ -185,7 +185,8 @@ fn lock(directory: &Path) -> Result<File, FileProblem> {
 
 fn create_hidden(directory: &Path, cluster: ClusterId) -> io::Result<FileWriter> {
     let path = directory.join(HIDDEN);
-    // A crash may have left one. If it cannot be removed, creating it fails.
+    // A crash may have left a hidden segment. If that file cannot be removed, creating the new one
+    // fails.
     let _ = fs::remove_file(&path);
     let file = BufWriter::with_capacity(BUFFER_BYTES, File::create_new(path)?);
     Writer::new(file, Header { kind: LedgerFileKind::Ledger, cluster })

@@ -110,7 +110,7 @@ fn ledger_without_a_subdirectory_is_continued_in_place() {
     assert_eq!(count(&of_release_0_7).ok(), Some(5));
     assert!(of_release_0_7.join("00000002.ledger").exists());
 
-    // In a backup, it must not hide the ledger of a later host.
+    // In a backup, the old ledger must not hide the ledger of a later host.
     let host = tempfile::tempdir().expect("a directory");
     append(&mut appender(host.path()), 1);
     let later = locate(host.path()).expect("a ledger");

@@ -38,7 +38,8 @@ pub(super) fn reapply(
     changes
 }
 
-/// What both allow. If that takes too many ranges, no keys at all.
+/// The rights that both `earlier` and `later` allow. If these take too many ranges, the result
+/// allows no keys at all.
 fn common_rights(earlier: &Rights, later: &Rights) -> Rights {
     let keys = if keeps_all_keys(earlier, later) {
         earlier.keys.clone()

@@ -19,8 +19,8 @@ use std::sync::Arc;
 pub(super) struct Merge {
     /// The latest state that an input has reached alone.
     latest: Option<Executor>,
-    /// The latest other one that is not beyond the stop. Further ones would each need the memory of
-    /// a state.
+    /// The latest other state that is not beyond the stop. We keep only one, because each further
+    /// state would need as much memory again.
     earlier: Option<Executor>,
     stop: Stop,
     /// The history digests.
@@ -152,7 +152,8 @@ impl Merge {
         revision_margin: u64,
     ) -> Result<Restored, RestoreError> {
         let Merge { latest, earlier, mut stop, mut forks, pending, first_epoch, epochs, .. } = self;
-        // An input is the better advice, because its proofs can certify the state of another disk.
+        // We prefer to name an epoch that an input proves, because that input's proofs can certify
+        // the state of another disk.
         let epoch_after = |seq: Seq| {
             let later = epochs.values().filter(|(epoch, _)| seq < epoch.start());
             let (epoch, input) = later.max_by_key(|(_, input)| input.is_some())?;

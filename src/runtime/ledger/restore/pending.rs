@@ -21,7 +21,8 @@ pub(super) struct Pending {
 pub(super) struct Tail {
     /// All batches up to here are decided.
     pub(super) decided: Seq,
-    /// The last batch before one of a later view follows one that is only prepared.
+    /// The number after which the executed batches first continue in a later view, although an
+    /// earlier one of them is only prepared.
     pub(super) view_change_after: Option<Seq>,
     /// Whether an epoch proof shows that a batch above `decided` was replaced.
     pub(super) is_refuted: bool,

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 /// A sender may waste a hundredth of a core: over a thousand key updates or tiny records a second.
 const SHARE: u64 = 100;
 
-/// The waste that it may cause at once. That is a handshake of 100 KB, and rustls accepts chains of
-/// certificates up to 64 KiB.
+/// The waste that a sender may cause at once. That is enough for a handshake of 100 KB, and rustls
+/// accepts chains of certificates up to 64 KiB.
 pub const RESERVE: Span = Span::milliseconds(25);
 
 /// For how long a sender gets no new connection after a flood.

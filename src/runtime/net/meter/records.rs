@@ -79,7 +79,7 @@ impl Cursor {
         }
         self.passed += bytes.len();
 
-        // While the header is incomplete, this is too short, but still more than has passed.
+        // While the header is incomplete, `length` is too short, but still more than has passed.
         let [_, _, _, high, low] = self.header;
         let length = HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]));
         if self.passed < length {

@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 /// A quiet address uses at most a two-hundredth of a core: about ten handshakes a second.
 const ADDRESS_SHARE: u64 = 200;
 
-/// Each pool regains an eighth of a core, like that of a client.
+/// Each pool regains an eighth of a core, like the budget of a client.
 const POOL_SHARE: u64 = 8;
 
 /// Each budget holds what it regains in this time.
@@ -181,7 +181,8 @@ impl Strangers {
     /// Begins to account for a new connection from this address.
     pub fn arrive(&mut self, from: IpAddr) -> Stranger {
         let network = network_of(from);
-        // If we forgot only one, two addresses could keep each other out of the table.
+        // We clear a full table. If we forgot only one address, two addresses could keep each other
+        // out of the table.
         if self.addresses.len() >= MAX_ADDRESSES {
             self.addresses.clear();
         }
@@ -282,7 +283,8 @@ impl Stranger {
         let Visit { address, common, paid, .. } = &*self.0;
         let now = common.now();
         let mut paid = paid.lock();
-        // This comes first, so that the quiet addresses do not pay for one long step.
+        // We charge the address first, so that the pool of quiet addresses does not pay for one
+        // long step.
         address.budget.charge(now, cost);
         if self.is_busy() {
             common.busy.budget.charge(now, cost);

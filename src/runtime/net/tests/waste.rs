@@ -189,7 +189,7 @@ async fn connection_survives_a_hundred_key_updates_a_second() {
     let (victim, mut acceptor) = cluster.listen().await;
     let (mut raw, mut accepted) = dial_raw(&cluster.endpoint(replica(1)), &mut acceptor).await;
     raw.stream.set_nodelay(true).expect("it is open");
-    // That is more than the reserve.
+    // Together, these key updates cost more than the account's reserve.
     for _ in 0..4_000 {
         raw.add_key_update();
         raw.add_frame(FRAME);

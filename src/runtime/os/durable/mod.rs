@@ -39,7 +39,8 @@ impl Access {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OtherOwner {
     Allowed,
-    /// The file could become unreadable for the service that uses it.
+    /// The replacement fails, because the file could become unreadable for the service that uses
+    /// it.
     Refused,
 }
 

@@ -31,7 +31,7 @@ pub(super) type BatchId = (Seq, Digest);
 pub(super) enum Entry<B> {
     /// A record without its batch, and the ID of that batch.
     Record(Record, Option<BatchId>),
-    /// The same in the head of a compaction.
+    /// Like `Record`, for a record in the head of a compaction.
     InHead(Record, Option<BatchId>),
     Batch(BatchId, B),
     Compaction(CompactionEntry),
@@ -53,7 +53,7 @@ pub(super) struct CompactionEntry {
 /// What a compaction says about the records before its head.
 #[derive(Clone, Copy, Encode, Decode)]
 pub(super) enum Older {
-    /// Those for numbers above the stable checkpoint still count.
+    /// The records for numbers above the stable checkpoint still count.
     KeptIfOpen,
     OfEndedEpoch,
     /// A repair has copied all promises into the head (ST-13).

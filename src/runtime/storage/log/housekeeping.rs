@@ -176,7 +176,8 @@ impl Routine {
         files.sync_directory(&directory).or_fatal("syncing", &directory)?;
         let spare = self.segments.open(number)?;
 
-        // Its old content may be cached in large folios, which would make small syncs slow.
+        // A reused segment's old content may be cached in large folios, which would make small
+        // syncs slow.
         spare.file.uncache();
 
         self.write_manifest(Manifest { last: number, ..self.manifest() })?;

@@ -509,7 +509,8 @@ mod invariants {
         fn check_invariants(&self, inspection: &mut Inspection) {
             fields!(inspection, self => Log {
                 counted: closed, open;
-                // They grow with the records since the stable checkpoint, which the checker bounds.
+                // `batches` and `promises` grow with the records since the stable checkpoint, which
+                // the checker bounds.
                 single: segments, housekeeper, key_file, active, batches, promises, failure;
                 fixed: id, end, chain, frames, frame_bytes, is_awaited, below, last_repair, saved;
             });

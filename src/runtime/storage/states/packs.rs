@@ -123,7 +123,7 @@ impl PackFiles {
             let path = self.path(number);
             let content = reading::read_uncached(&*self.files, &path, &mut |_| Ok(()))?;
             if content.is_some_and(|content| adopt(number, &content)) {
-                // Its writer may have crashed before the sync.
+                // The process that wrote this pack may have crashed before it synced the pack.
                 self.files.open(&path).and_then(|file| file.sync()).or_fatal("syncing", &path)?;
             } else {
                 self.remove_after_commit(number);

@@ -58,7 +58,7 @@ fn older_key_file_is_harmless() {
     assert_eq!(found.records, [vote(1), vote(2)]);
 }
 
-/// The latest position is not synced, but that at which the keys were stored is.
+/// The key file's latest position is not synced, but the position at which the keys were stored is.
 #[test]
 fn keys_of_an_epoch_are_refused_with_the_previous_log_even_after_a_power_failure() {
     let (files, _) = voting_replica(0);

@@ -249,8 +249,8 @@ fn assert_scrub_repairs(disk: &SimulatedFiles, places: &[Place]) {
     }
 }
 
-/// ST-13. The end of a file alone would miss the first copy of a small file, and each frame or
-/// value that an intact one follows.
+/// ST-13. Damage only at the end of a file would miss the first copy of a small file, and each
+/// frame or value that an intact one follows.
 #[test]
 fn scrub_repairs_any_damage_from_the_start_to_the_end_of_any_file() {
     let disk = used_disk();
@@ -281,7 +281,8 @@ fn assert_scrub_repairs_again_and_again(seed: u64) {
         let files = disk.copy(seed);
         let mut process = Process::start(&files).expect("an intact disk");
         for _ in 0..4 {
-            // Otherwise, nearly all would be flipped bits.
+            // We pick the kind of damage before its place, because nearly all places are for
+            // flipped bits.
             let damage = *random.pick(&Damage::ALL).expect("there are four");
             let mut places = Place::all(&files, &data().join(part));
             places.retain(|place| place.damage == damage);
@@ -511,7 +512,7 @@ fn error_in_one_file_does_not_keep_the_scrub_from_the_others() {
     assert!(process.storage.health().damaged.contains_key(&FileKind::Manifest));
 }
 
-/// SY-4: a later, smaller state needs that room.
+/// SY-4: a later, smaller state needs the room that the failed repair has taken.
 #[test]
 fn repair_that_does_not_fit_leaves_no_files() {
     let disk = used_disk();
@@ -573,7 +574,7 @@ fn running_storage_survives_the_loss_of_its_subdirectories() {
     assert!(found.states.contains_key(&Seq(SAVED)));
 }
 
-/// The original may come back, and would then be an old copy with the same keys.
+/// The unmounted disk may come back, and its log would then be an old copy with the same keys.
 #[test]
 fn running_storage_does_not_continue_its_log_in_place_of_an_unmounted_disk() {
     let parent = directory();

@@ -316,7 +316,7 @@ fn compaction_removes_old_segments() {
     assert_eq!(records(&files), expected);
 }
 
-/// Such a record is needed until the next compaction repeats it.
+/// A record without a sequence number is needed until the next compaction repeats it.
 #[test]
 fn records_without_number_survive_until_next_compaction() {
     let files = SimulatedFiles::new(0);

@@ -60,12 +60,12 @@ fn with_false_number<T: Wire>(sender: &mut ByzantineReplica, message: T) -> T {
         let Some(&(place, number)) = sender.random.pick(&places) else { break };
         let mut bytes = correct.clone();
         let lie = if number > 0 && sender.random.in_thousand(300) {
-            // If the number is the length of a key or value, that grows.
+            // If the number is the length of a key or value, that key or value grows to match.
             let growth = *sender.random.pick(&[300, 10_000]).expect("there are sizes");
             bytes.splice(place + 8..place + 8, vec![0; growth]);
             number + growth as u64
         } else if sender.random.in_thousand(300) {
-            // The maximum may overflow, and so be refused, where these are believed.
+            // The maximum may overflow and so be refused, whereas these smaller lies are believed.
             *sender.random.pick(&[100 * number + 1_000, 1 << 62]).expect("there are lies")
         } else {
             false_number(&mut sender.random, number)

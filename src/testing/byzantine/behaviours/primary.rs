@@ -188,7 +188,8 @@ impl Behaviour for Doubler {
     }
 }
 
-/// For a lie about a batch. If its recipients got different ones, they would decide nothing.
+/// Returns the random numbers for a lie about a batch. If the recipients got different lies, they
+/// would decide nothing.
 fn same_for_all_recipients(Digest(digest): Digest) -> Random {
     Random::new(u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes")))
 }
@@ -458,7 +459,8 @@ impl Behaviour for Holding {
     }
 }
 
-/// It is not silent, so only the deadline ends its view (VC-2).
+/// Drops all proposals and new-views. The primary is not silent, so only the deadline ends its view
+/// (VC-2).
 pub(super) fn stall(Outbound { message, .. }: Outbound) -> Vec<PeerMessage> {
     match message {
         PeerMessage::Propose(..) | PeerMessage::NewView(_) => vec![],

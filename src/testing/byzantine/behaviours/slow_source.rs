@@ -18,7 +18,8 @@ pub(super) struct Trickler {
 }
 
 impl Behaviour for Trickler {
-    /// Its replica then fills a third of a part, and with data that the peer has already.
+    /// Changes a peer's fetch, so that this replica's correct code fills only a third of a part,
+    /// and includes data that the peer has already.
     fn on_receive(&mut self, _: &ByzantineReplica, message: &mut VerifiedPeerMessage) {
         if let VerifiedPeerMessage::Fetch(Fetch::Part(_, _, since, bytes)) = message {
             *since = None;

@@ -72,7 +72,7 @@ pub(super) fn invent(Outbound { sender, message, .. }: Outbound) -> Vec<PeerMess
 #[derive(Default)]
 pub(super) struct Hoarder {
     epoch: Epoch,
-    /// Its latest view-change. It has the checkpoint of its first one.
+    /// The hoarder's latest view-change, which keeps the checkpoint of the first one.
     latest: Option<ViewChange>,
     /// The certificates of all its true view-changes, within the window of that checkpoint.
     hoard: BTreeMap<Seq, PreparedCertificate>,

@@ -147,7 +147,7 @@ impl Checker {
         if self.replay.query(&operation, seq).len() > quorate_kv::MAX_PAGE_BYTES {
             return;
         }
-        // Without regard to the rights of any client.
+        // We read the data directly, without regard to the rights of any client.
         let data = RawSnapshot::new(replica.state().tree());
         self.inspect_component(id, &Bookkeeping(&data));
         let content = KeyValue.query(ClientId(0), &operation, &data);

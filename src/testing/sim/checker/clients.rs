@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 pub struct Clients {
     records: Vec<ClientRecord>,
-    /// Until when the executed operations of clients with a maximum rate are enough.
+    /// For each client with a maximum rate, the time until which its executed operations have used
+    /// up that rate.
     paid: BTreeMap<ClientId, u64>,
     /// Until when the size of the current request pays for its operations.
     prepaid: u64,

@@ -42,7 +42,7 @@ impl Checker {
             VoteKind::Commit => "commit",
             VoteKind::Checkpoint => "checkpoint",
             VoteKind::ViewChange => "view_change",
-            // Its pre-prepares are votes of their own.
+            // The pre-prepares of a new-view are votes of their own.
             VoteKind::NewView => return,
         };
         let message = describe_vote(kind, vote.view, vote.seq, vote.digest);

@@ -83,7 +83,7 @@ impl Checker {
             if let PeerMessage::TimerReport(report) = &**message
                 && report.body.replica == id
             {
-                // After a restart, others may return a report from before it.
+                // After a restart, other replicas may return a report from before the restart.
                 let is_new =
                     self.contents.announcements.insert(Digest::of(&wire::encode(&report.body)));
                 if is_new && self.roster.honest.contains(&id) {

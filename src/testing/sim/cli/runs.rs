@@ -195,9 +195,9 @@ fn add_outcome(sum: &Mutex<Sum>, from: u64, outcome: Result<Report, Failure>) ->
     false
 }
 
-/// Calls `run` for each seed on several threads. It returns whether that seed has failed.
+/// Calls `run` for each seed on several threads. `run` returns whether that seed has failed.
 ///
-/// Its last argument tells whether the seed is still needed.
+/// The last argument of `run` tells whether the seed is still needed.
 fn for_each_seed(
     range: Range<u64>,
     sweep: Sweep,

@@ -48,7 +48,7 @@ impl Disk {
         };
         let damage = *random.pick(&Damage::ALL)?;
 
-        // Only a read past the cache finds this, until the power fails.
+        // Until the power fails, only a read that bypasses the cache finds such damage.
         let is_cached = is_running && random.in_thousand(500);
         self.files.damage(&Path::new(DIRECTORY).join(place), damage, is_cached).then_some(())?;
 

@@ -200,7 +200,7 @@ impl Disk {
     pub fn new(random: &mut Random) -> Disk {
         let segment_bytes = random.pick(&SEGMENT_BYTES).copied().unwrap_or(SEGMENT_BYTES[0]);
         let frame_bytes = if random.below(SINGLE_RECORDS_EVERY) == 0 { 1 } else { usize::MAX };
-        // Then most syncs span several segments.
+        // With segments of 1 KiB, most syncs span several of them.
         let segment_bytes =
             if frame_bytes == 1 && random.in_thousand(200) { 1 << 10 } else { segment_bytes };
         let ledger_bytes = random.pick(&LEDGER_BYTES).copied().unwrap_or(0);
@@ -625,7 +625,7 @@ impl Disk {
             files.interrupt_after(draw_operations(random), || self.work(worker));
             is_in_commit |= worker == Worker::States && files.has_ended() && files.syncs() > syncs;
         }
-        // Often between a write and its sync.
+        // The process often ends between a write and its sync.
         let operations = if random.in_thousand(500) { 1 } else { draw_operations(random) };
         drop(files.interrupt_after(operations, || self.sync()));
         is_in_commit

@@ -19,7 +19,8 @@ fn start(disk: &mut Disk) -> Option<String> {
     disk.adopt(&found)
 }
 
-/// CP-5: a transfer replaces it by a state with the same number. Simulated replicas never diverge.
+/// CP-5: a transfer replaces a diverged state by one with the same number. Simulated replicas never
+/// diverge.
 fn save_diverged_state(disk: &mut Disk, mut tree: Tree, seq: Seq) {
     for key in 0..9u64 {
         _ = tree.put(&key.to_be_bytes(), vec![2; 9_000].into(), seq);

@@ -141,7 +141,7 @@ pub(super) fn slow_down_all_disks(random: &mut Random, plan: &mut Plan) {
 fn amplify_reads(plan: &mut Plan) {
     plan.hostile = vec![ClientAttack::AmplifiesReads];
 
-    // So the burst arrives together, and fills a batch.
+    // On a good network, the burst arrives together, and fills a batch.
     plan.network = GOOD_NETWORK;
     plan.settings.pipeline = plan.settings.pipeline.min(3);
     let Parameters { bundle_operations, batch_items, client_sessions, .. } = Parameters::default();

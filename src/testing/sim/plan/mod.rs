@@ -133,7 +133,7 @@ pub struct Plan {
     pub settings: ReplicaSettings,
     /// Number of correct client processes.
     pub clients: u32,
-    /// Number of those that use the keys of the first one, besides that one.
+    /// Number of further processes that use the keys of the first client process.
     pub siblings: u32,
     /// Number of operations of each correct client.
     pub operations: u64,

@@ -22,7 +22,8 @@ const PLAYED_PHASES: Range<usize> = 1..5;
 
 const START: Span = Span::milliseconds(500);
 
-/// For each hostile party. The last phase must be long enough for a wait to exceed its bound.
+/// The last phase lasts this long for each hostile party. It must be long enough for a wait to
+/// exceed its bound.
 const LAST_PHASE: Span = Span::seconds(14);
 
 /// The same for the worst case, which may begin only after an outage.

@@ -131,7 +131,7 @@ fn schedules_of_a_search_for_stalls_are_replayed_by_their_names() {
     panic!("the search never changes a schedule");
 }
 
-/// Sixteen take a minute, and are left to the random seeds and the long suites.
+/// Runs with sixteen replicas take a minute, and are left to the random seeds and the long suites.
 fn ten_replicas() -> Options {
     Options { seed: 1, replicas: Some(10), large_cluster: true, ..Options::default() }
 }

@@ -24,7 +24,8 @@ impl Arrivals {
             }
             VerifiedClientMessage::Marker(sent, session) => ClientMessage::Marker(*sent, *session),
             VerifiedClientMessage::Read(number, read) => ClientMessage::Read(*number, read.clone()),
-            // The others have no signature either, and go the same way as these two.
+            // The other messages have no signature either, and go the same way as markers and
+            // reads.
             _ => return true,
         });
         let arrived = self.0.entry(from).or_default();

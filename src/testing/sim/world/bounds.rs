@@ -37,7 +37,7 @@ struct Promises {
     share: u64,
     longest_wait: Span,
     lease: Span,
-    /// Within this time, such a lease ends if it is abandoned.
+    /// A lease whose time to live is `lease` ends within this time if it is abandoned.
     lease_ends: Option<Span>,
 }
 

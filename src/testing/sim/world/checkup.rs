@@ -30,7 +30,8 @@ pub(super) enum Service {
 pub(super) enum Checkup {
     /// The cluster has not settled yet.
     Due,
-    /// These have not succeeded yet. The client also needs a watch that is current.
+    /// These kinds of requests have not succeeded yet. The client also needs a watch that is
+    /// current.
     Awaits(BTreeSet<Service>),
     Over,
 }

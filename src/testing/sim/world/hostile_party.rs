@@ -12,7 +12,7 @@ use quorate_kv::{KvOperation, LeaseId, LeaseOperation};
 use quorate_message::{ClientMessage, Request, Signed};
 use std::rc::Rc;
 
-/// The keys to which they have the right.
+/// The prefix of the keys that the hostile parties' clients have the right to use.
 pub(super) const OWN_PREFIX: &[u8] = b"h/";
 
 const PAUSE: Span = Span::milliseconds(100);
@@ -20,11 +20,11 @@ const PAUSE: Span = Span::milliseconds(100);
 /// The requests that are kept waiting at a correct primary.
 const BACKLOG: usize = 30;
 
-/// It comes last in every round of sessions, and never expires.
+/// This session comes last in every round of sessions, and never expires.
 const LAST_SESSION: SessionId =
     SessionId { process: ProcessId(u128::MAX), valid_from: Seq(u64::MAX) };
 
-/// Above the leases of all other clients.
+/// The hostile parties' lease IDs begin here, above those of all other clients.
 const FIRST_LEASE: u64 = 1 << 32;
 
 /// The nested keys, and the size of their values. Many more levels would put the client into debt
@@ -35,7 +35,8 @@ const LEVEL_BYTES: usize = 20_000;
 /// The pause between two requests that fill a window.
 const FILLING_PAUSE: Span = Span::milliseconds(1);
 
-/// Batches take most of a run's time, so such a client gives up after so many stable checkpoints.
+/// Batches take most of a run's time, so a client that fills windows gives up after so many stable
+/// checkpoints.
 const MAX_CHECKPOINTS: u64 = 6;
 
 /// The number of nested keys that such a client overwrites in turn.

@@ -214,7 +214,7 @@ impl World {
             Timestamp(self.nodes[0].clock.read(self.now).wall.0.saturating_add(LIFETIME.0));
         let changes = vec![Change::Client(change)].into();
         let mut basis = self.checker.basis();
-        // It may name a state that does not exist yet.
+        // The basis may name a state that does not exist yet.
         basis.position += u64::from(self.links.random.in_thousand(100));
         let proposal = ChangeProposal { id, expires, admins, basis, changes };
         Command::Vote(self.sign_votes(proposal, verdict, &ADMIN_KEYS[1..2]))

@@ -540,7 +540,7 @@ impl World {
     }
 }
 
-/// Keeps the latest messages, at most `most`.
+/// Keeps the latest messages, at most `max`.
 fn push_bounded(messages: &mut VecDeque<Rc<Packet>>, max: usize, packet: &Rc<Packet>) {
     if messages.len() == max {
         messages.pop_front();

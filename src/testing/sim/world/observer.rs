@@ -100,7 +100,8 @@ impl Host for Observer<'_> {
                 }
                 self.checker.record_client_query(self.id, *from, message)
             }
-            // It may belong to the previous input.
+            // The result of a batch's check may belong to the previous input, so we do not count
+            // it.
             Input::BatchChecked(_) => return,
             _ => {}
         }

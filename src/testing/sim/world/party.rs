@@ -88,7 +88,7 @@ impl Party {
         messages.extend(
             known.view_changes.values().rev().take(3).cloned().map(PeerMessage::ViewChange),
         );
-        // It also tries with one signature too few.
+        // The party sometimes tries with one signature too few.
         let quorum = sender.committee().quorum() - usize::from(self.random.in_thousand(200));
         for (&(seq, view, digest), votes) in
             known.votes.range_mut((after.next(), None, Digest::default())..).take(8)

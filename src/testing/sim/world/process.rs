@@ -25,16 +25,17 @@ use std::sync::Arc;
 const MIN_WORK: Span = Span::microseconds(300);
 
 /// Writes of states after which the storage is inspected, per thousand.
-const INSPECTIONED_WRITES: u64 = 250;
+const INSPECTED_WRITES: u64 = 250;
 
-/// Each is delayed on its own, before and during a job. So their jobs end in any order.
+/// Each thread of the signature pool is delayed on its own, before and during a job. So the jobs
+/// end in any order.
 const POOL_THREADS: u8 = 3;
 
 /// A future of a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Thread {
     Connection(Remote),
-    /// One of the signature pool.
+    /// One thread of the signature pool.
     Checks(u8),
     Answers,
     /// The wait of the idle event loop.
@@ -378,7 +379,7 @@ impl World {
     fn after_release(&mut self, host: Host) {
         let node = &mut self.nodes[host];
         let Some(process) = &mut node.running else { return };
-        // As the node does after its first step.
+        // A real node also erases its first secret after its first step.
         node.first_secret = None;
         let step = take(&mut process.observed);
         process.observed.work = step.work;
@@ -427,7 +428,7 @@ impl World {
         node.disk.work(worker);
         if worker == Worker::States
             && node.disk_status == DiskStatus::Intact
-            && node.random.in_thousand(INSPECTIONED_WRITES)
+            && node.random.in_thousand(INSPECTED_WRITES)
             && let Some(storage) = node.disk.readable_storage()
         {
             self.checker.inspect_component(node.id, storage);

@@ -71,7 +71,7 @@ struct Stream {
     report_due: Instant,
     unsent: usize,
     in_flight: usize,
-    /// Bytes of the first frame.
+    /// The bytes of the first frame that have arrived.
     arrived: usize,
     /// When the current write began, and its bytes.
     write: (Instant, usize),

@@ -333,7 +333,7 @@ impl Cluster {
         Ok(agreed)
     }
 
-    /// Forgets which replicas were byzantine, for clients that have not seen it.
+    /// Forgets which replicas were byzantine, because later clients have not seen their lies.
     pub(super) async fn forget_past_faults(&self) {
         let mut state = self.state.lock().await;
         for replica in &mut state.replicas {
@@ -361,8 +361,8 @@ impl Cluster {
                 (state.actions, state.replicas[index])
             };
             if replica.latest == Action::Wipe {
-                // The demo is the operator of all replicas. Each one refuses until its epoch has
-                // ended.
+                // The demo is the operator of all replicas, so it dismisses their evidence. A
+                // dismissal is refused until the epoch of the evidence has ended.
                 for member in &self.members {
                     let _ = dismiss(&member.data, Dismissal::Evidence(ReplicaId(id)));
                 }
@@ -416,7 +416,7 @@ impl State {
             replica.is_starting = false;
         } else {
             self.processes.resume(id);
-            // It may have been paused before it had started.
+            // The replica may have been paused before it had finished starting.
             replica.is_starting |= replica.latest == Action::Pause && action != Action::Kill;
         }
         replica.latest = action;

@@ -145,7 +145,7 @@ fn create_temporary() -> Result<TempDir, DemoError> {
             && let Ok(lock) = File::open(entry.path().join(LOCK_FILE))
             && lock.try_lock().is_ok()
         {
-            // Another process may be deleting it, too.
+            // Another process may be deleting this directory, too.
             let _ = fs::remove_dir_all(entry.path());
         }
     }

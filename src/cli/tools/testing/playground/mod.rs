@@ -78,7 +78,7 @@ pub struct Addresses {
     /// The parties that get a gateway of their own, which has only their client's rights.
     pub party_gateways: BTreeMap<String, SocketAddr>,
     pub console: SocketAddr,
-    /// Names by which HTTP requests may reach them, besides `localhost`.
+    /// Names by which HTTP requests may reach these servers, besides `localhost`.
     pub hosts: Vec<String>,
 }
 

@@ -23,7 +23,7 @@ const TOKEN: &str = "token";
 #[derive(Clone, Copy)]
 pub(crate) enum Peer {
     Host(SocketAddr),
-    /// On a Unix socket.
+    /// A local user on a Unix socket, identified by the user ID.
     LocalUser(u32),
 }
 

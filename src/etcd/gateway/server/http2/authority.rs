@@ -24,7 +24,7 @@ const PRIORITY_BYTES: usize = 5;
 const MAX_PAYLOAD_BYTES: usize = 16 << 10;
 
 const AUTHORITY: &[u8] = b":authority";
-/// Its place in HPACK's static table.
+/// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: usize = 1;
 
 const PLACEHOLDER: u8 = b'-';

@@ -32,7 +32,7 @@ pub(crate) struct Rules<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TokenError {
     Invalid,
-    /// It is genuine, so its holder gets a larger allowance to log in again.
+    /// The token is genuine, so its holder gets a larger allowance to log in again.
     Expired,
 }
 

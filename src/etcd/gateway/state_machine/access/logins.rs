@@ -36,7 +36,7 @@ const MAX_OLD_PASSWORDS: usize = 8;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum LoginOrigin {
     Host(IpAddr),
-    /// On a Unix socket, by its ID.
+    /// A local user on a Unix socket, identified by the user ID.
     LocalUser(u32),
     /// A connection that has shown a token of this user. etcd's Go client logs in again for each
     /// stream, and must not wait behind a stranger on its host.
@@ -103,7 +103,7 @@ pub(crate) enum LoginOutput {
     StartTimer(LoginId, LoginTimer, Span),
     /// Asks for [`Password::derive_key`].
     Hash(LoginId, Arc<Password>, Salt),
-    /// With the user's signing key, if the password is right.
+    /// A login has ended. The result is the user's signing key if the password is right.
     Ended(LoginId, Result<Box<SigningKey>, Failure>),
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Subscribers {
     /// Each subscriber under the longest prefix of all its keys, grouped by the lengths of these
     /// prefixes.
     by_prefix: BTreeMap<usize, HashMap<Blob, BTreeSet<SubscriberId>>>,
-    /// Those that a change has matched, until the feed takes them.
+    /// The subscribers that a change has matched, until the feed takes them.
     pub(super) woken: BTreeSet<SubscriberId>,
 }
 

@@ -35,7 +35,7 @@ pub(crate) enum Patience {
 /// How an outage affects one call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Exposure {
-    /// Until its response begins.
+    /// When an outage ends the call, as long as its response has not begun.
     pub(crate) patience: Patience,
     /// Whether an outage also ends the stream of its response.
     pub(crate) ends_stream: bool,

@@ -47,7 +47,7 @@ impl Stalls {
         }
     }
 
-    /// Its watch has received more, which may be only a part of a large revision.
+    /// Notes that an actor's watch has received more, which may be only a part of a large revision.
     pub(crate) fn note_step(&mut self, actor: Actor) {
         self.watches.entry(actor).and_modify(|watch| *watch = Waiting::at(watch.through));
     }

@@ -68,7 +68,7 @@ impl Observer {
             return self.await_change(shared);
         };
 
-        // The wait begins when the caller has taken this.
+        // The wait for the next change begins when the caller has taken this answer.
         self.sent = Some(leader.modified);
         shared.context.answer(self.call, Answer::Leader(revision, key_value(leader)));
         Next::Wait

@@ -121,7 +121,7 @@ impl Excerpt {
 /// changes that exceed the limit do, down to 7/8, and so does a long time without a read. So data
 /// that does not fit is not loaded and evicted again and again.
 pub(super) struct Segments {
-    /// By their first keys.
+    /// The segments, each stored under its first key.
     segments: BTreeMap<Blob, Segment>,
     through: u64,
     bytes: usize,

@@ -40,7 +40,7 @@ pub(crate) enum ReadKind {
 /// The result of a read. Copying and sorting its items may take long, so that is left to the caller.
 #[derive(Debug)]
 pub(crate) struct RangeAnswer {
-    /// For the header.
+    /// The revision for the response's header.
     pub(crate) revision: u64,
     pub(crate) is_from_mirror: bool,
     range: Range,

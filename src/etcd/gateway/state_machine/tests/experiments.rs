@@ -227,7 +227,7 @@ impl World {
         streams.into_iter().for_each(|call| self.hang_up(call));
     }
 
-    /// The later steps show whether it recovers.
+    /// The later steps of the run show whether the feed recovers.
     fn feed_is_overtaken_before_an_outage(&mut self, random: &mut Random) {
         self.write(random);
         self.write(random);
@@ -240,7 +240,7 @@ impl World {
         self.run(TIMEOUT, Frozen::Cluster, random);
     }
 
-    /// They double the traffic, but without them each watch would need the history.
+    /// Previous values double the traffic, but without them each watch would need the history.
     fn previous_values_follow_the_watches(&mut self, random: &mut Random) {
         self.rest_with_all_rights(random);
         self.open_watch(|_| {});
@@ -369,7 +369,7 @@ impl World {
         slow.into_iter().for_each(|call| self.hang_up(call));
     }
 
-    /// No other caller takes any.
+    /// Takes `count` answers of one call, while all other callers leave their answers waiting.
     fn take_answers(&mut self, call: CallId, count: usize, random: &mut Random) {
         for _ in 0..count {
             self.run(Span::ZERO, Frozen::Callers, random);
@@ -402,7 +402,8 @@ impl World {
         self.hang_up(second);
     }
 
-    /// Each one takes three seconds, so those of one reply together may take more than ten.
+    /// Each previous value takes three seconds, so the values of one reply together may take more
+    /// than ten.
     fn slow_previous_values_are_no_stall(&mut self, random: &mut Random) {
         self.rest_with_all_rights(random);
         self.health.set_links(Link::Frames);

@@ -61,7 +61,7 @@ struct LockCall {
 /// A key of a queue is known by the revision of its creation.
 #[derive(Default)]
 pub(super) struct Locks {
-    /// Also those that have ended, because their requests may still be executed.
+    /// All calls, including those that have ended, because their requests may still be executed.
     calls: BTreeMap<CallId, LockCall>,
     /// The keys whose owners were told that they lead.
     held: BTreeSet<u64>,

@@ -158,7 +158,7 @@ impl World {
             _ if exchange.is_forgotten => return drop(self.exchanges.remove(&ticket)),
             // The responses differ. That excuses nothing, because the check can be ordered.
             Question::Check(_) => Error::Unreadable,
-            // The watch goes on where it was. So these excuse nothing, either.
+            // The watch goes on where it was, so its failures excuse nothing, either.
             Question::Watch(_) if !matches!(exchange.stage, Stage::Asked) => return,
             Question::Watch(_) | Question::Previous { .. } => {
                 exchange.stage = Stage::Delivered;

@@ -123,7 +123,7 @@ impl Reader {
         let moments = cluster.since(self.began).windows(2);
         let compactions = moments.filter(|pair| pair[0].first < pair[1].first).count();
         match (self.range.revision, self.kind) {
-            // It starts again eight times.
+            // A read of the latest revision starts again up to eight times.
             (0, ReadKind::Linearizable | ReadKind::Serializable) => compactions > 8,
             (0, _) => cluster.at(self.began).latest < cluster.now().first,
             (revision, _) => revision < cluster.now().first,

@@ -239,7 +239,8 @@ impl Stream {
     }
 }
 
-/// A timeout is none. It must end the whole stream, because only then do clients try again.
+/// A timeout is not a refusal. It must end the whole stream, because only then do clients try
+/// again.
 fn is_refusal(response: &WatchResponse, keys: &KeyRange, since: Mark, cluster: &Cluster) -> bool {
     let reason = &response.cancel_reason;
     reason != crate::errors::timeout().message() && cluster.explains(reason, Some(keys), since)

@@ -171,7 +171,7 @@ impl World {
         untaken.push_back(self.inputs);
 
         match role {
-            // Its answer describes this moment.
+            // The answer to such a call describes this moment, so we take it at once.
             Role::Health | Role::Size(_) => self.take_answer(call),
             Role::Lock => self.locks.on_wake(call, self.cluster.now().time),
             Role::Reader(_) | Role::Stream(_) => {}
@@ -271,7 +271,7 @@ impl World {
         }
     }
 
-    /// Returns false if there is none.
+    /// Does one piece of the work that is not frozen. Returns false if there is none.
     pub(super) fn do_any_work(&mut self, frozen: Frozen, random: &mut Random) -> bool {
         let movable = self.movable(|question| match frozen {
             Frozen::Nobody | Frozen::Callers => true,

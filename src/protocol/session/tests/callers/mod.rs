@@ -22,7 +22,7 @@ use std::ops::RangeInclusive;
 
 const STEPS: usize = 120;
 
-/// What the runs must have reached, because they would otherwise say nothing about it.
+/// The cases that the runs must have reached. The runs say nothing about a case that they miss.
 const CASES: &[&str] = &[
     "done",
     "done after its deadline",

@@ -365,7 +365,8 @@ impl Model {
         self.judge();
     }
 
-    /// It takes a quorum of these, and they are not enough for a caller that wants receipts.
+    /// A result takes a quorum of tentative replies, and even those are not enough for a caller
+    /// that wants receipts.
     fn reply_tentatively(&mut self, random: &mut Random) {
         let Some(index) = self.any_request(random) else { return };
         let request = &self.requests[index];
@@ -449,7 +450,8 @@ impl Model {
         }
     }
 
-    /// None of this is enough to end anybody's wait. Replica 2 may be behind.
+    /// Sends a false reply or refusal, which is never enough to end anybody's wait. Replica 2 may
+    /// be behind.
     fn mislead(&mut self, random: &mut Random) {
         let Some(index) = self.any_request(random) else { return };
         let number = *self.requests[index].numbers.start();

@@ -74,7 +74,8 @@ impl Scene {
         let mut lost = pin!(lost);
         let end = Instant::now() + duration;
         while Instant::now() < end {
-            // Timers stand still while the machine sleeps, so it may notice that only a second later.
+            // Timers stand still while the machine sleeps, so `lost` may notice the end of the
+            // lease only a second later.
             let grace = if self.cluster.record().was_suspended { 1_005 } else { 5 };
             let was_held = lease.is_held();
             let slice = Duration::from_millis(if was_held { 500 } else { grace });

@@ -165,7 +165,8 @@ async fn watch_keys(scene: &Scene) {
             }
         }
 
-        // An application resumes from this revision, so no unreturned event may be up to it.
+        // An application resumes after the watch's revision, so every event up to that revision
+        // must have been returned.
         let truth = truth();
         assert!(truth.starts_with(&returned), "{returned:?}");
         let end =
@@ -227,7 +228,8 @@ async fn watch_requests(scene: &Scene) {
             scene.cluster.store().revoke_colleague();
             assert!(waiting().contains(&approved));
 
-            // Unless the watch had time to look, it cannot know that the request has not waited.
+            // Unless the watch had time to poll, it cannot know that the request had stopped
+            // waiting in between.
             may_repeat = true;
             reported.retain(|number| *number != approved || !was_quiet);
         }

@@ -46,7 +46,7 @@ pub struct Record {
     pub story: Vec<String>,
     /// The requests that have reached the cluster.
     pub requests: usize,
-    /// The operations that the client wanted to have ordered, and when they left it.
+    /// The operations that the client wanted to have ordered, and when it sent them.
     pub sent: Vec<(Instant, KvOperation)>,
     pub executed: Vec<Execution>,
     /// The errors that the faults so far justify.
@@ -77,7 +77,7 @@ struct State {
     fate_in_outage: Fate,
     refuses_stream: bool,
     late: Vec<KvOperation>,
-    /// Until when something is known to go on.
+    /// The time until which the cluster is known to be busy. `heal` waits beyond this time.
     busy_until: Instant,
     revision: watch::Sender<u64>,
     has_quorum: watch::Sender<bool>,
@@ -387,7 +387,8 @@ impl State {
         Ok(result.to_bytes().into())
     }
 
-    /// A stream has no errors. If it is refused, the watch meets them in its ordered query.
+    /// A stream reports no errors. If a failure is planned, we refuse the stream, and the watch
+    /// then meets the failure in its ordered query.
     fn stream(&mut self, query: &WatchQuery) -> Blob {
         if std::mem::take(&mut self.refuses_stream) || !self.failures.is_empty() {
             self.tell(format!("the stream of {query:?} is refused"));

@@ -22,7 +22,7 @@ pub enum Fate {
 pub enum Fault {
     /// So many requests in a row fail with this error.
     Fails(Error, Fate, usize),
-    /// The quorum is lost for so long. This is the fate of the writes that time out meanwhile.
+    /// The quorum is lost for this long. The `Fate` applies to the writes that time out meanwhile.
     Outage(Duration, Fate),
     /// The caller gives up while the request is on its way.
     HangsUp,
@@ -30,7 +30,7 @@ pub enum Fault {
     Compacts,
     /// The request takes this long to reach the store.
     DelaysRequest(Duration),
-    /// Its answer takes this long, and the other client makes its next write meanwhile.
+    /// The request's answer takes this long, and the other client makes its next write meanwhile.
     DelaysAnswer(Duration),
     /// Like a delayed answer, but the client's machine sleeps, so its timers stand still.
     Suspends(Duration),
@@ -71,7 +71,8 @@ impl Fault {
     pub fn all() -> Vec<Fault> {
         let mut all = vec![Fault::Outage(TIMEOUT / 2, Fate::Lost)];
         for fate in [Fate::Lost, Fate::Executed, Fate::Late] {
-            // The other two are repeated, because no further fault is like them.
+            // `HangsUp` and `Compacts` are added once for each fate, because no other fault is like
+            // them.
             all.extend([Fault::Outage(3 * TIMEOUT, fate), Fault::HangsUp, Fault::Compacts]);
         }
         for error in errors() {

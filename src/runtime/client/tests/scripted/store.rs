@@ -45,7 +45,8 @@ pub struct Store {
     pub has_large_results: bool,
     /// Whether a page has only one item or event.
     pub has_small_pages: bool,
-    /// When each lease ends that was granted while the clock was running. `None` if it stands still.
+    /// The end of each lease that was granted while the clock was running. `None` if the clock
+    /// stands still.
     expiries: Option<BTreeMap<LeaseId, Span>>,
 }
 
@@ -200,7 +201,7 @@ impl Store {
         self.execute(COLLEAGUE, &KvOperation::Consent(ConsentOperation::Approve(request)));
     }
 
-    /// Its consents lapse.
+    /// Revokes the client `COLLEAGUE`, so that its consents lapse.
     pub fn revoke_colleague(&mut self) {
         let mut records = client_records();
         records[COLLEAGUE.0 as usize].is_revoked = true;

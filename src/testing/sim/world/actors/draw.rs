@@ -274,7 +274,7 @@ impl Draw<'_> {
         Change::SetPolicy { prefix, from, to: self.policy() }
     }
 
-    /// It guesses the holders, so many of these proposals are blocked.
+    /// The proposer guesses the keys' holders, so many of these proposals are blocked.
     fn amend_keys(&mut self) -> Change {
         let count = if self.is_wrong() { 0 } else { pick(self.random, &[1, 1, 2]) };
         let parties = self.overview.admins.names.to_vec();

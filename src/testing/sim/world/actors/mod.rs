@@ -37,7 +37,7 @@ const SHARED_KEYS: &str = "p/";
 /// How often the actors look whether their requests were executed.
 const POLL: Span = Span::milliseconds(10);
 
-/// After this time, they go on anyway.
+/// After this time, the actors go on even if nothing was executed.
 const PATIENCE: Span = Span::milliseconds(400);
 
 /// Each actor has one process.

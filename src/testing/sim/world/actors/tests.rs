@@ -19,7 +19,7 @@ use std::sync::Arc;
 const RUNS: u64 = 300;
 const BATCHES: usize = 300;
 
-/// Each must happen in one of twenty runs.
+/// Each of these events must happen in at least one of twenty runs.
 const EVENTS: [&str; 12] = [
     "call or upload refused",
     "refusal PolicyNoModule",

@@ -127,7 +127,8 @@ impl Model {
         let Some(&id) = random.pick(&Vec::from_iter(self.open.keys().copied())) else { return };
         narrate!("{id:?} hangs up");
 
-        // Once it is first, not succeeding at once tells that its password is not the known one.
+        // Once a login is first in its queue, not succeeding at once tells the caller that its
+        // password is not the known one.
         let has_learnt_nothing = self.is_behind_its_own(id, &self.open[&id]);
         let is_dropped = self.logins.abandon(id);
         require!(is_dropped == has_learnt_nothing, "is_dropped must be {has_learnt_nothing}");

@@ -70,7 +70,7 @@ struct Line {
 struct File {
     users: Users,
     lines: BTreeMap<UserName, Line>,
-    /// Also those that were replaced.
+    /// Every line so far, including those that were replaced.
     all_lines: Vec<Line>,
 }
 

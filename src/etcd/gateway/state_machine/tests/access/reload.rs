@@ -11,7 +11,8 @@ pub(super) struct Model {
     /// What was last read, whether it was usable or not.
     read: Vec<Option<Stamp>>,
     polls_per_change: u64,
-    /// For how long the files have differed from that, and for how long they have been left alone.
+    /// For how long the files have differed from `read`, and for how long they have been left
+    /// alone.
     unread: Duration,
     unchanged: Duration,
     since_failure: Option<Duration>,
