@@ -460,6 +460,12 @@ async fn observe_leaders(scene: &Scene) {
                     Some(_) if scene.below(3) > 0 => remove_some(scene, waiters),
                     _ => add_rivals(scene, name, 2),
                 }
+
+                // If the watch misses that change, one fault is enough to disturb its recovery.
+                if scene.below(2) == 0 {
+                    scene.cluster.write_for_other(KvOperation::put(b"elsewhere", b""));
+                    scene.cluster.write_for_other(KvOperation::Compact(scene.revision()));
+                }
             }
         }
     }
