@@ -61,7 +61,8 @@ pub(super) enum Sharing {
     /// back a rate-limited client's data, and a lease renewal would be delayed with it (SC-4).
     InLane(Lane),
     /// Alone, and only once this number can be acknowledged. Such submissions have their own part of
-    /// the queue, so that they hold up nobody else.
+    /// the queue, so that they hold up nobody else. For the same reason, that part never counts as
+    /// full. It grows only with the number of callers that are waiting.
     After(RequestNumber),
 }
 

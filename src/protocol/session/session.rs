@@ -252,9 +252,7 @@ impl<S: Scheme> Session<S> {
     /// [`Session::submit_shared`] still accepts those that you have taken. They would otherwise need
     /// a queue of their own, in which a lease renewal could get stuck behind data (SC-4).
     pub fn has_room(&self, lane: Lane) -> bool {
-        // A call for either lane may turn out to be a read that has to wait.
-        let parts = [Sharing::InLane(lane), Sharing::After(self.requests.unsettled)];
-        parts.into_iter().all(|sharing| self.requests.queue.check_room(sharing).is_ok())
+        self.requests.queue.check_room(Sharing::InLane(lane)).is_ok()
     }
 
     /// Sends the queued operations that need not wait any longer.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::pacing::{MAX_BUNDLES, USUAL_BUNDLES};
+use quorate_message::batch::Lane;
 
 /// Too large for the control lane, and too small to fill a bundle.
 const DATA: &str = "an operation with 27 bytes.";
@@ -200,4 +201,25 @@ fn time_in_the_queue_counts_towards_the_deadline() {
     client.wait(Span::milliseconds(10));
     let unknown = TicketOutcome::Unknown { declined: None };
     assert_eq!(client.outcomes(), [(ticket.expect("there is room"), unknown)]);
+}
+
+#[test]
+fn no_number_of_settling_reads_holds_up_a_lease_renewal() {
+    let mut client = patient_client();
+    let early = client.now.plus(Span::seconds(1));
+    let unknown = client.session.submit_shared(client.now, vec![DATA.into()], early).expect("room");
+    client.share([&[DATA]]);
+    assert_eq!(client.request_sizes(), [2]);
+    client.now = early;
+    client.session.on_tick(client.now);
+    assert!(client.session.abandon(client.now, unknown));
+
+    let deadline = client.now.plus(PATIENT.timeout);
+    for _ in 0..MAX_WAITING_OPERATIONS {
+        client.session.submit_settling(client.now, "read".into(), deadline).expect("room");
+    }
+    assert!(Lane::ALL.into_iter().all(|lane| client.session.has_room(lane)));
+    client.requests();
+    client.share([&["renew"]]);
+    assert_eq!(client.request_sizes(), [1]);
 }
