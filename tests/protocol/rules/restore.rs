@@ -584,3 +584,19 @@ fn first_client_shares_no_key_and_no_number_with_a_restored_one() {
         }
     }
 }
+
+/// RS-1. Another release, or another version of the service, might execute the log differently.
+#[test]
+fn disk_is_refused_if_its_batches_do_not_lead_to_its_latest_checkpoint() {
+    let mut solo = Solo::new(1);
+    solo.advance_to(8);
+    solo.decide_up_to(16);
+    solo.disk.states = [(Seq(8), solo.state_at(8).clone())].into();
+    let other_state = solo.certified(16, quorate_core::types::Digest::of(b"another state"));
+    solo.disk.log.push(Record::Stable(other_state));
+    let refusal = combine(&[&disk(&solo)], Until::End).err();
+    let error = ReplayError::Diverged(Seq(16));
+    assert!(
+        matches!(&refusal, Some(RestoreError::Invalid { error: found, .. }) if *found == error)
+    );
+}

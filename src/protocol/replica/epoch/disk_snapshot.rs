@@ -15,8 +15,8 @@ pub struct DiskSnapshot {
     epoch_proofs: Vec<EpochProof>,
     /// The latest saved state that has a certificate.
     state: Option<(CheckpointCertificate, Tree)>,
-    /// The latest checkpoint that has a certificate.
-    certified: Seq,
+    /// The latest certificate of a checkpoint.
+    latest: Option<CheckpointCertificate>,
     /// For each sequence number, the decided batch, or the prepared batch if no decision is known.
     batches: BTreeMap<Seq, LedgerRecord>,
 }
@@ -77,7 +77,8 @@ impl DiskSnapshot {
             batches.extend(batch.map(|batch| (batch.digest(), batch)));
         }
         certificates.sort_by_key(CheckpointCertificate::seq);
-        let certified = certificates.last().map_or(Seq::GENESIS, CheckpointCertificate::seq);
+        let latest = certificates.last().cloned();
+        let certified = latest.as_ref().map_or(Seq::GENESIS, CheckpointCertificate::seq);
         let state = certificates.into_iter().rev().find_map(|certificate| {
             let tree = states
                 .get(&certificate.seq())
@@ -101,7 +102,15 @@ impl DiskSnapshot {
                 return Err(DiskError::NoBatch(seq));
             }
         }
-        Ok(DiskSnapshot { epoch_proofs, state, certified, batches: records })
+        Ok(DiskSnapshot { epoch_proofs, state, latest, batches: records })
+    }
+
+    /// The latest checkpoint, if the decided batches lead from the state to it. Without it, a reader
+    /// would not notice that it executes them differently than the cluster did.
+    fn later_checkpoint(&self) -> Option<&CheckpointCertificate> {
+        let latest = self.latest.as_ref().filter(|latest| latest.seq() > self.stable())?;
+        let ends_epoch = self.epoch_proofs.iter().any(|proof| proof.has_checkpoint(latest));
+        (self.state.is_some() && !self.lacks_state() && !ends_epoch).then_some(latest)
     }
 
     /// The sequence number of the snapshot's state, or 0 if the snapshot has no state.
@@ -120,7 +129,8 @@ impl DiskSnapshot {
     pub fn lacks_state(&self) -> bool {
         let is_decided =
             |seq| matches!(self.batches.get(&Seq(seq)), Some(LedgerRecord::Decided(..)));
-        !(self.stable().0 + 1..=self.certified.0).all(is_decided)
+        let certified = self.latest.as_ref().map_or(0, |latest| latest.seq().0);
+        !(self.stable().0 + 1..=certified).all(is_decided)
     }
 
     /// The number of batches with a commit certificate.
@@ -140,7 +150,10 @@ impl DiskSnapshot {
             .epoch_proofs
             .iter()
             .map(|proof| (proof.certificate.seq(), LedgerRecord::Epoch(proof.clone())));
-        let mut before: Vec<_> = batches.chain(proofs).collect();
+        let checkpoint = self
+            .later_checkpoint()
+            .map(|certificate| (certificate.seq(), LedgerRecord::Checkpoint(certificate.clone())));
+        let mut before: Vec<_> = batches.chain(checkpoint).chain(proofs).collect();
         // The sort is stable, so a proof follows the last batch of the epoch that it ends.
         before.sort_by_key(|(seq, _)| *seq);
         let after = before.split_off(before.partition_point(|(seq, _)| *seq <= self.stable()));
