@@ -102,9 +102,7 @@ done
 upgrade acme "${options[@]}"
 rolled_out deployment/acme-gateway
 kubectl exec deployment/acme-gateway -- quorate put acme/greeting hello
-# The README lets Prometheus resolve the gateway's name first.
-gateway_metrics=$(kubectl get service acme-gateway-metrics --output 'jsonpath={.spec.clusterIP}')
-for exported in acme-metrics:7200/quorate_is_ready "$gateway_metrics:7400/quorate_gateway_has_quorum" acme-monitor:7400/quorate_cluster_is_healthy; do
+for exported in acme-metrics:7200/quorate_is_ready acme-gateway-metrics:7400/quorate_gateway_has_quorum acme-monitor:7400/quorate_cluster_is_healthy; do
     await "$exported" 120 prints "${exported#*/} 1" curl --silent "${exported%/*}/metrics"
 done
 upgrade acme --set gateway.tlsSecret=acme-tls,gateway.clientCaSecret=acme-client-ca

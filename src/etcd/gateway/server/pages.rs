@@ -76,14 +76,17 @@ impl Gateway {
     /// Serves only the pages, without TLS, until the future is dropped. It is for Prometheus and
     /// probes that have no client certificate.
     pub async fn serve_pages(&self, listener: TcpListener) {
-        let serve_connection = |stream, _| self.clone().serve_one_page(stream);
+        // On other addresses, the pages are open to the whole network anyway, and Prometheus will
+        // use a host name that we cannot know.
+        let is_local = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
+        let serve_connection = |stream, _| self.clone().serve_one_page(stream, is_local);
         http_listener::serve(listener, HttpLimits::DEFAULT, Strangers::default(), serve_connection)
             .await;
     }
 
-    async fn serve_one_page(self, stream: TcpStream) {
+    async fn serve_one_page(self, stream: TcpStream, is_local: bool) {
         let service = service_fn(|request: Request<Incoming>| {
-            let is_refused = self.may_be_from_web_page("http", &request);
+            let is_refused = is_local && self.may_be_from_web_page("http", &request);
             let page = self.page(request.uri().clone());
             async move {
                 let refusal = || plain_text(StatusCode::FORBIDDEN, format!("{WEB_PAGE}\n"));
