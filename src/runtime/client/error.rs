@@ -248,7 +248,8 @@ pub enum ConnectError {
     /// The configuration names no ID, and the replicas do not know the client's keys.
     #[error(
         "the replicas refuse this client's keys: the proposal that adds them still lacks approvals, \
-         or they have been revoked or replaced; see 'quorate client list'"
+         or they have been revoked or replaced; see 'quorate client list'. If that lists them, get a \
+         current cluster file, because the replicas in yours have left the cluster"
     )]
     NotListed,
     /// The configuration names no ID, and too few replicas have told the client its ID. The text
