@@ -4,6 +4,7 @@
 use super::voting_keys::StoredKeys;
 use crate::{Record, VerifiedRecord};
 use quorate_core::crypto::Scheme;
+use quorate_core::format::VersionError;
 use quorate_core::types::Seq;
 use quorate_execution::RestoreStateError;
 use quorate_message::origin::{ClientConflict, Origin};
@@ -143,6 +144,9 @@ pub enum StartError {
     /// The saved state cannot be read.
     #[error("the saved state cannot be read ({0}): {RECOVER}")]
     State(RestoreStateError),
+    /// The state is intact, but needs another release.
+    #[error(transparent)]
+    Version(VersionError),
     /// The cluster was restored from a snapshot and has no checkpoint yet, but this replica lacks
     /// the file with the restored state.
     #[error(
@@ -169,9 +173,8 @@ pub enum StartError {
 impl From<RestoreStateError> for StartError {
     fn from(error: RestoreStateError) -> StartError {
         match error {
-            RestoreStateError::Unreadable | RestoreStateError::Version(_) => {
-                StartError::State(error)
-            }
+            RestoreStateError::Unreadable => StartError::State(error),
+            RestoreStateError::Version(error) => StartError::Version(error),
             RestoreStateError::Clients(conflict) => StartError::Base(conflict),
         }
     }
