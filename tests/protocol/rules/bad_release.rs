@@ -2,9 +2,9 @@
 
 use crate::saved_states::signed;
 use quorate_core::types::{ClientId, Digest, Epoch, ReplicaId, Seq, Span};
-use quorate_kv::KeyValue;
+use quorate_kv::{KeyValue, KvOperation};
 use quorate_message::PeerMessage;
-use quorate_replica::Record;
+use quorate_replica::{Notice, Record};
 use quorate_state::{RawContext, RawData, RawService, RawSnapshot};
 use std::sync::Arc;
 use world::cluster::put;
@@ -272,5 +272,27 @@ fn split_with_a_certificate_for_each_side_ends_with_the_later_one() {
 
     let vote = world.checkpoint(R3, 24, world.node(R0).state_at(24).digest());
     world.inject_each(R3, &[R0, R1, R2], &PeerMessage::Checkpoint(vote));
+    assert_continues(&mut world);
+}
+
+/// PO-7: any client can put a refused upload into the log, so that is no sign of an old program.
+#[test]
+fn replica_that_replays_its_log_differently_fetches_the_state_despite_an_upload() {
+    let mut world = upgraded(4, &[]);
+    for number in 1..=46 {
+        let operation = match number {
+            18 => KvOperation::Upload("module".into()).to_bytes(),
+            35 => rare_operation(),
+            _ => put("key", "value"),
+        };
+        world.submit(&world.request(0, number, number - 1, &[&operation]), R0);
+        world.deliver_all();
+    }
+
+    install(&mut world, Release::New, &[R2]);
+
+    world.wait("the replica fetches the state", |world| {
+        world.notices_of(R2).any(|notice| matches!(notice, Notice::TransferDone(_)))
+    });
     assert_continues(&mut world);
 }
