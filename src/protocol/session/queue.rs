@@ -13,10 +13,10 @@ use quorate_message::Parameters;
 use quorate_message::batch::Lane;
 use std::collections::VecDeque;
 
-/// Maximum operations that wait in one part of the queue.
+/// Maximum operations that wait in one part of the queue, except for reads that settle an outcome.
 pub const MAX_WAITING_OPERATIONS: u64 = 4_096;
 
-/// Maximum bytes of operations that wait in one part of the queue.
+/// Maximum bytes of these operations.
 pub const MAX_WAITING_BYTES: u64 = 16 << 20;
 
 /// A bundle counts as full at this size, because it is then worth its own round of consensus.
@@ -271,8 +271,11 @@ mod invariants {
                 let Part { waiting, operations, bytes: size, deadline, in_progress: _, pacing: _ } =
                     part;
                 inspection.recounted("the first deadline", *deadline, part.first_deadline());
-                let limit = MAX_WAITING_OPERATIONS as usize + crate::MAX_READS;
-                inspection.at_most("queued submissions", waiting.len(), limit);
+                let is_limited = |first: &Submission| !matches!(first.sharing, Sharing::After(_));
+                if waiting.front().is_some_and(is_limited) {
+                    let limit = MAX_WAITING_OPERATIONS as usize + crate::MAX_READS;
+                    inspection.at_most("queued submissions", waiting.len(), limit);
+                }
                 let count: u64 = waiting.iter().map(Submission::count).sum();
                 let total: u64 = waiting.iter().map(|waiting| bytes(&waiting.operations)).sum();
                 inspection.recounted("the number of queued operations", *operations, count);
