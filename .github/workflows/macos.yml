@@ -20,7 +20,4 @@ jobs:
       - name: Use the system's own bash and tools
         run: echo /bin >>"$GITHUB_PATH"
       - run: brew install etcd
-      - run: cargo test --no-run
-      - run: tests/external/tutorial.py --readme
-      - run: cargo test --no-fail-fast
-        if: success() || failure()
+      - run: cargo xtask test macos
