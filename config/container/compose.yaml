@@ -9,7 +9,7 @@
 name: quorate
 
 x-quorate: &quorate
-  image: ${QUORATE_IMAGE:-localhost/quorate:0.8.0}
+  image: ${QUORATE_IMAGE:-localhost/quorate:0.9.0}
   # Anyone who can connect to the gateway acts with its key, so without client certificates it listens only on
   # loopback. A published port cannot reach a container's loopback. On the host's network, all ports are on 127.0.0.1.
   network_mode: host

@@ -38,7 +38,7 @@ spec:
         # the pod's loopback, and restarting the gateway would not repair the cluster.
         - name: gateway
           restartPolicy: Always
-          image: localhost/quorate:0.8.0
+          image: localhost/quorate:0.9.0
           args:
             - gateway
             - --listen=127.0.0.1:2379
