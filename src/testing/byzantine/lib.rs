@@ -86,6 +86,8 @@ pub struct ByzantineReplica {
     pub received: VecDeque<PeerMessage>,
     /// The byzantine replicas that it colludes with.
     pub collusion: Arc<Mutex<Collusion>>,
+    /// Its setting of that name, which it assumes that the others have, too.
+    pub view_change_timeout: Span,
     /// The time by its own clock.
     pub now: Instant,
     /// Time of the next call of [`Behaviour::on_time`].

@@ -85,6 +85,7 @@ impl ByzantineInterceptor {
             sent: Vec::new(),
             received: Default::default(),
             collusion,
+            view_change_timeout: config.settings.view_change_timeout,
             now: Instant(0),
             wakes_at: Instant(u64::MAX),
             postponed: Vec::new(),

@@ -202,7 +202,7 @@ pub fn behaviours() -> Vec<BehaviourKind> {
             "holding-primary",
             Proposals,
             Proposal,
-            "as primary, holds proposals back until just before the default deadline of 4 s",
+            "as primary, holds proposals back until just before the deadline, by default of 4 s",
             primary::Holding::default()
         ),
         role!(

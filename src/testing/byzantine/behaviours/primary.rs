@@ -427,7 +427,7 @@ impl Behaviour for Slow {
     }
 }
 
-/// The worst primary that the others keep for its whole term, with the default settings.
+/// The worst primary that the others keep for its whole term.
 ///
 /// It proposes in bursts, each just before the deadline (VC-2).
 #[derive(Default)]
@@ -437,16 +437,16 @@ pub(super) struct Holding {
     delayed: Delayed,
 }
 
-const HOLD: Span = Span::milliseconds(3_600);
-const BURST: Span = Span::milliseconds(200);
-
 impl Behaviour for Holding {
     fn on_send(&mut self, Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
         if own(sender, &message).is_none() {
             return vec![message];
         }
-        self.held_until.take_if(|until| until.plus(BURST) < sender.now);
-        let due = *self.held_until.get_or_insert(sender.now.plus(HOLD));
+        let deadline = sender.view_change_timeout.times(4);
+        let hold = Span(deadline.0 / 10 * 9);
+        let burst = Span(deadline.0 / 20);
+        self.held_until.take_if(|until| until.plus(burst) < sender.now);
+        let due = *self.held_until.get_or_insert(sender.now.plus(hold));
         self.delayed.hold(due, to, message)
     }
 

@@ -64,6 +64,7 @@ impl World {
             sent: Vec::new(),
             received: VecDeque::new(),
             collusion: Arc::clone(&self.collusion),
+            view_change_timeout: self.plan.settings.view_change_timeout,
             now: self.now,
             wakes_at: Instant(0),
         };
