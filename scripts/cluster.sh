@@ -193,7 +193,11 @@ restart() {
     start_replica "$id" "$@"
     # Let it join the others, so that the next request meets it. Without a quorum, it cannot.
     local deadline=$((SECONDS + 5))
-    until [[ $(health_check "$id" /readyz) == 200 ]] || ((SECONDS >= deadline)); do sleep 0.05; done
+    until [[ $(health_check "$id" /readyz) == 200 ]]; do
+        is_running "$id" || fail_with_log "$id"
+        ((SECONDS < deadline)) || break
+        sleep 0.05
+    done
 }
 
 # Prints the view and its primary, if all replicas vote in that view and are connected to each other.

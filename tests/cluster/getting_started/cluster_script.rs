@@ -170,6 +170,31 @@ fn replica_that_attacks_as_primary_gets_a_turn() {
 }
 
 #[test]
+#[ignore = "slow: CI runs it in a release build"]
+fn restart_fails_if_the_replica_halts_just_after_its_start() {
+    let checkout = Checkout::new();
+    let data = checkout.path("data/replica-3");
+    let old_copy = checkout.path("old-copy");
+    checkout.expect(0, "start");
+    checkout.expect(0, "stop dune");
+    text_of(0, Command::new("cp").arg("-a").args([&data, &old_copy]).output().expect("cp runs"));
+    checkout.expect(0, "start");
+    checkout.as_acme(0, "put acme/greeting hello");
+    checkout.expect(0, "stop dune");
+    fs::remove_dir_all(&data).expect("a directory");
+    fs::rename(&old_copy, &data).expect("one file system");
+
+    // The replica learns from the others that its disk is old. On a slow machine, the script may
+    // have stopped waiting by then.
+    let output = until_found("the script notices the halt", || {
+        let output = checkout.script("restart dune").output().expect("the script starts");
+        (!output.status.success()).then_some(output)
+    });
+    let refusal = text_of(1, output);
+    assert!(refusal.contains("replica 3 has exited"), "{refusal}");
+}
+
+#[test]
 fn reset_removes_all_that_an_interrupted_start_has_left() {
     let checkout = Checkout::new();
     let files = |name| fs::read_dir(checkout.path(name)).expect("a directory").count();
