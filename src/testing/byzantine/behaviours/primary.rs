@@ -435,10 +435,16 @@ pub(super) struct Holding {
     /// The end of the current hold. A burst follows, in which it proposes at once.
     held_until: Option<Instant>,
     delayed: Delayed,
+    /// Its latest status, and when to repeat it. With a short timeout, the usual statuses are so rare
+    /// that the backups would replace it for its silence (VC-1).
+    reminder: Option<(Instant, PeerMessage)>,
 }
 
 impl Behaviour for Holding {
     fn on_send(&mut self, Outbound { sender, to, message }: Outbound) -> Vec<PeerMessage> {
+        if matches!(message, PeerMessage::Status(_)) {
+            self.reminder = Some((next_reminder(sender), message.clone()));
+        }
         if own(sender, &message).is_none() {
             return vec![message];
         }
@@ -450,13 +456,31 @@ impl Behaviour for Holding {
         self.delayed.hold(due, to, message)
     }
 
-    fn on_time(&mut self, _: &mut ByzantineReplica, now: Instant) -> Vec<(ReplicaId, PeerMessage)> {
-        self.delayed.due(now)
+    fn on_time(
+        &mut self,
+        sender: &mut ByzantineReplica,
+        now: Instant,
+    ) -> Vec<(ReplicaId, PeerMessage)> {
+        let mut messages = self.delayed.due(now);
+        let is_holding = self.delayed.next().is_some();
+        if let Some((due, status)) =
+            self.reminder.as_mut().filter(|(due, _)| is_holding && *due <= now)
+        {
+            *due = next_reminder(sender);
+            let others = sender.committee().replicas().filter(|id| !sender.is_me(*id));
+            messages.extend(others.map(|to| (to, status.clone())));
+        }
+        messages
     }
 
     fn next(&self) -> Option<Instant> {
-        self.delayed.next()
+        let release = self.delayed.next()?;
+        Some(self.reminder.as_ref().map_or(release, |(due, _)| release.min(*due)))
     }
+}
+
+fn next_reminder(sender: &ByzantineReplica) -> Instant {
+    sender.now.plus(Span(sender.view_change_timeout.0 / 2))
 }
 
 /// Drops all proposals and new-views. The primary is not silent, so only the deadline ends its view
