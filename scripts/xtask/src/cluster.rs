@@ -42,10 +42,11 @@ impl Cluster {
         self.directory.join(format!("config/{name}.toml"))
     }
 
-    pub fn start(&self, id: u16, arguments: &str) -> Result<Server> {
+    /// `command` is `node`, or another command that runs a replica.
+    pub fn start(&self, id: u16, command: &str) -> Result<Server> {
         let name = format!("replica-{id}");
         Server::start(
-            self.quorate("node --config").arg(self.config_file(&name)).words(arguments),
+            self.quorate(command).arg("--config").arg(self.config_file(&name)),
             &self.directory.join(format!("{name}.log")),
         )
     }

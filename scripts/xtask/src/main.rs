@@ -12,6 +12,7 @@ mod http;
 mod layers;
 mod links;
 mod long_tests;
+mod markdown;
 mod mutants;
 mod process;
 mod rules;

@@ -23,6 +23,7 @@ type report struct {
 	Throughput float64 `json:"throughput"`
 	P50        int64   `json:"p50_us"`
 	P99        int64   `json:"p99_us"`
+	Max        int64   `json:"max_us"`
 	Errors     int     `json:"errors"`
 	// The longest time in which no client got a response.
 	LongestPause int64 `json:"longest_pause_us"`
@@ -62,6 +63,7 @@ func summarise(histories []history, window interval, before, after usage) report
 		Throughput:   count / (window.end - window.start).Seconds(),
 		P50:          latencies[len(latencies)/2].Microseconds(),
 		P99:          latencies[len(latencies)*99/100].Microseconds(),
+		Max:          latencies[len(latencies)-1].Microseconds(),
 		Errors:       errors,
 		LongestPause: longestPause(histories, window).Microseconds(),
 		ServerCPU:    cpu[1:],

@@ -42,7 +42,7 @@ impl Deployment {
             Self { system, links, directory, servers: Vec::new(), cluster: None, proxy: None };
         match system {
             System::Peer(peer) => {
-                peers::start(&mut new, tools, peer, tuning.ok_or("a peer needs a tuning")?)?
+                peers::start(&mut new, tools, case, peer, tuning.ok_or("a peer needs a tuning")?)?
             }
             System::Etcd => etcd::start(&mut new, tools)?,
             System::Native => quorate::start_for_bench(&mut new, tools, case)?,

@@ -2,6 +2,7 @@
 //! load, round after round, so that other load on the machine affects all of them alike.
 
 use super::Options;
+use super::attacks::Attack;
 use super::deployment::Deployment;
 use super::network::{Links, Network, Ports, Service};
 use super::peers::{self, Tuning};
@@ -190,6 +191,7 @@ impl Comparison {
     /// Finds a peer's best tuning for this case.
     fn tune(&mut self, case: Case, contender: &mut Contender) -> Result {
         let Some(peer) = contender.system.peer() else { return Ok(()) };
+        let case = if case.attack == Some(Attack::Holding) { case.control() } else { case };
         let mut best_score = f64::NEG_INFINITY;
         for tuning in peer.tunings(case) {
             let mut deployment = self.start(case, contender.system, Some(&tuning))?;
@@ -209,11 +211,16 @@ impl Comparison {
 
     fn measure_round(&mut self, case: Case, contender: &mut Contender, round: u32) -> Result {
         let system = contender.system;
+        let control = case.attack.map(|_| self.measure_control(case, contender)).transpose()?;
         let mut deployment = match contender.deployment.take() {
             Some(running) => running,
             None => self.start(case, system, contender.tuning.as_ref())?,
         };
-        let mut sample = self.run(case, &mut deployment, self.duration_of(case), round == 0)?;
+        let mut sample =
+            self.run(case, &mut deployment, self.duration_of(case, system), round == 0)?;
+        if let Some(control) = control {
+            sample["honest_throughput"] = control["throughput"].clone();
+        }
         if case.network == Network::Regions {
             quorate::require_first_primary(&deployment)?;
         }
@@ -231,7 +238,16 @@ impl Comparison {
         self.results.save(&self.results_file)
     }
 
-    /// Runs the load with the failure of the case, and returns its report.
+    fn measure_control(&mut self, case: Case, contender: &Contender) -> Result<Value> {
+        let control = case.control();
+        let duration = self.duration_of(control, contender.system);
+        let mut deployment = self.start(control, contender.system, contender.tuning.as_ref())?;
+        let report = self.run(control, &mut deployment, duration, true)?;
+        deployment.remove()?;
+        Ok(report)
+    }
+
+    /// Runs the load with the failure or the flood of the case, and returns its report.
     fn run(
         &self,
         case: Case,
@@ -247,8 +263,12 @@ impl Comparison {
             _ => self.load(case, deployment, port, duration, is_first),
         };
         let output = match case.failure {
-            None => load.read()?,
             Some(failure) => run_with_failure(load, deployment, failure.signal(), duration)?,
+            None if case.active_attack() == Some(Attack::Flood) => {
+                deployment.servers.push(quorate::start_flood(deployment, case)?);
+                load.read()?
+            }
+            None => load.read()?,
         };
         deployment.require_running()?;
 
@@ -284,7 +304,10 @@ impl Comparison {
         load
     }
 
-    fn duration_of(&self, case: Case) -> Duration {
+    fn duration_of(&self, case: Case, system: System) -> Duration {
+        if let Some(attack) = case.attack {
+            return attack.duration(system, case.is_control);
+        }
         self.write_duration.filter(|_| case.is_writing()).unwrap_or(self.duration)
     }
 
@@ -349,6 +372,8 @@ fn like_load_report(report: &Value) -> Result<Value> {
         "throughput": run["throughput"],
         "p50_us": in_us(&run["latency_ms"]["p50"]),
         "p99_us": in_us(&run["latency_ms"]["p99"]),
+        "max_us": in_us(&run["latency_ms"]["max"]),
+        "view_changes": run["view_changes"],
         "longest_pause_us": in_us(&run["longest_pause_ms"]),
         "errors": errors.values().filter_map(Value::as_u64).sum::<u64>(),
         "cpu_us_per_operation": run["cpu_us_per_operation"],
@@ -390,7 +415,7 @@ mod tests {
 
     #[test]
     fn peers_are_measured_without_idle_clusters_running() {
-        let sections = ["smartbft", "cometbft", "loopback", "native"].map(String::from);
+        let sections = ["hostile", "smartbft", "cometbft", "loopback", "native"].map(String::from);
         let plan = plan(&select(&sections).unwrap().rows);
 
         let has_peer = |systems: &[System]| systems.iter().any(|system| system.peer().is_some());

@@ -2,6 +2,7 @@
 //! machine, with syncs, under the same closed-loop load. `tests/go/load` generates the load, and
 //! `tests/go/delay` simulates distances. Only [`slow_links`] needs separate hosts.
 
+mod attacks;
 mod chart;
 mod deployment;
 mod etcd;
@@ -34,7 +35,7 @@ pub struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "smartbft,cometbft,loopback,native,scaling,regions,catch-up,primary-change"
+        default_value = "hostile,smartbft,cometbft,loopback,native,scaling,regions,catch-up,primary-change"
     )]
     only: Vec<String>,
     /// Repetitions of each measurement

@@ -6,6 +6,7 @@ use super::rows::{Row, Section};
 use super::slow_links::{Experiment, Scenario};
 use super::{chart, tables};
 use crate::Result;
+use crate::markdown::replace_block;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -87,22 +88,13 @@ fn page_from_raw_results(root: &Path) -> Result<String> {
     let mut page = fs::read_to_string(root.join(PAGE))?;
     for table in Table::all() {
         let results = Results::load(&[table.file(root)])?;
-        page = replace_block(&page, table.name(), &table.render(&results))?;
+        page = replace_block(&page, "compare", table.name(), &table.render(&results))?;
     }
     Ok(page)
 }
 
 fn chart_from_raw_results(root: &Path) -> Result<String> {
     chart::draw(|section| Results::load(&[Table::Section(section).file(root)]))
-}
-
-fn replace_block(page: &str, name: &str, text: &str) -> Result<String> {
-    let start = format!("<!-- compare: {name} -->");
-    let end = format!("<!-- end: {name} -->");
-    let missing = || format!("{PAGE} has no place for the results; add `{start}` and `{end}`");
-    let (before, rest) = page.split_once(&start).ok_or_else(missing)?;
-    let (_, after) = rest.split_once(&end).ok_or_else(missing)?;
-    Ok(format!("{before}{start}\n\n{text}\n\n{end}{after}"))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! of a few more settings depend on the load and on the machine. So each load first tries several
 //! [`Tuning`]s, and is then measured with the best one.
 
+use super::attacks::HOSTILE_NODE;
 use super::deployment::Deployment;
 use super::network::{Links, Service};
 use super::rows::Case;
@@ -50,9 +51,10 @@ impl Peer {
 
     /// The tunings that are worth a trial.
     pub fn tunings(self, case: Case) -> Vec<Tuning> {
-        match self {
-            Self::CometBft => cometbft_tunings(case),
-            Self::SmartBft => smartbft_tunings(case),
+        match (case.attack, self) {
+            (Some(attack), _) => attack.tunings(self, case.clients),
+            (None, Self::CometBft) => cometbft_tunings(case),
+            (None, Self::SmartBft) => smartbft_tunings(case),
         }
     }
 }
@@ -109,20 +111,27 @@ pub struct Tuning {
     /// Whether each server runs Go code on one thread only. Where four of them share two cores,
     /// that saves many context switches.
     is_single_threaded: bool,
+    /// For how many milliseconds a hostile leader can hold a proposal back with these options.
+    hold: Option<u32>,
 }
 
 impl Tuning {
-    fn threads(options: &str) -> Self {
-        Self { options: options.to_owned(), is_single_threaded: false }
+    pub fn threads(options: &str) -> Self {
+        Self { options: options.to_owned(), is_single_threaded: false, hold: None }
     }
 
-    fn one_thread(options: &str) -> Self {
-        Self { options: options.to_owned(), is_single_threaded: true }
+    pub fn one_thread(options: &str) -> Self {
+        Self { options: options.to_owned(), is_single_threaded: true, hold: None }
+    }
+
+    pub fn with_hold(self, milliseconds: u32) -> Self {
+        Self { hold: Some(milliseconds), ..self }
     }
 
     pub fn describe(&self) -> String {
         let threads = if self.is_single_threaded { ", one thread" } else { "" };
-        format!("`{}`{threads}", self.options)
+        let hold = self.hold.map(|hold| format!(", beside holds of {hold} ms")).unwrap_or_default();
+        format!("`{}`{threads}{hold}", self.options)
     }
 
     /// Higher is better. `report` is that of the load.
@@ -134,7 +143,13 @@ impl Tuning {
     }
 }
 
-pub fn start(deployment: &mut Deployment, tools: &Tools, peer: Peer, tuning: &Tuning) -> Result {
+pub fn start(
+    deployment: &mut Deployment,
+    tools: &Tools,
+    case: Case,
+    peer: Peer,
+    tuning: &Tuning,
+) -> Result {
     let links = deployment.links;
     let own = |service, node| http::loopback(links.own_port(service, node));
     for node in 0..REPLICAS {
@@ -147,6 +162,9 @@ pub fn start(deployment: &mut Deployment, tools: &Tools, peer: Peer, tuning: &Tu
             .words(&tuning.options)
             .arg("-dir")
             .arg(deployment.directory.join(&name));
+        if let Some(hold) = tuning.hold.filter(|_| node == HOSTILE_NODE && !case.is_control) {
+            server.words(&format!("-hold {hold}ms"));
+        }
         // The machine has memory to spare, so the garbage collector need not run often. SmartBFT
         // allocates so much that a still larger heap would slow it down again.
         server.env("GOGC", if peer == Peer::SmartBft { "300" } else { "1000" });

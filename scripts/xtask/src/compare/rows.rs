@@ -1,5 +1,6 @@
 //! What is measured: the sections of the results, and their rows.
 
+use super::attacks::Attack;
 use super::network::{Network, REGIONS};
 use super::peers::Peer;
 use super::slow_links::Experiment;
@@ -10,6 +11,7 @@ const DISTANT_WRITERS: [u32; 3] = [1, 64, 1024];
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Section {
+    Hostile,
     SmartBft,
     SmartBftDelayed,
     CometBft,
@@ -23,7 +25,8 @@ pub enum Section {
 }
 
 impl Section {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
+        Self::Hostile,
         Self::SmartBft,
         Self::SmartBftDelayed,
         Self::CometBft,
@@ -38,6 +41,7 @@ impl Section {
 
     pub fn name(self) -> &'static str {
         match self {
+            Self::Hostile => "hostile",
             Self::SmartBft => "smartbft-loopback",
             Self::SmartBftDelayed => "smartbft-20ms",
             Self::CometBft => "cometbft-loopback",
@@ -53,6 +57,7 @@ impl Section {
 
     pub fn title(self) -> &'static str {
         match self {
+            Self::Hostile => "Beside a hostile server",
             Self::SmartBft => "SmartBFT on loopback",
             Self::SmartBftDelayed => "SmartBFT with 20 ms round trips",
             Self::CometBft => "CometBFT on loopback",
@@ -71,7 +76,7 @@ impl Section {
         match self {
             Self::SmartBft | Self::SmartBftDelayed => Some(System::Peer(Peer::SmartBft)),
             Self::CometBft | Self::CometBftFailures => Some(System::Peer(Peer::CometBft)),
-            Self::Scaling => None,
+            Self::Hostile | Self::Scaling => None,
             _ => Some(System::Etcd),
         }
     }
@@ -97,6 +102,8 @@ impl Section {
                 operation,
                 clients,
                 failure: None,
+                attack: None,
+                is_control: false,
                 peer: self.baseline().and_then(System::peer),
             };
             clients.iter().map(|&count| Row { section: self, case: case(count), system }).collect()
@@ -105,6 +112,16 @@ impl Section {
         let cold = |operation, clients| rows(System::ColdGateway, operation, clients);
         let native = |operation, clients| rows(System::Native, operation, clients);
         match self {
+            Self::Hostile => {
+                let under = |attack| {
+                    let rows = native(PUT, &[1, 16]).into_iter();
+                    rows.map(move |row| Row {
+                        case: Case { attack: Some(attack), ..row.case },
+                        ..row
+                    })
+                };
+                Attack::ALL.into_iter().flat_map(under).collect()
+            }
             Self::SmartBft | Self::CometBft => {
                 [native(PUT, &[1, 16, 256]), native(MEDIUM_PUT, &[64])].concat()
             }
@@ -277,6 +294,9 @@ pub struct Case {
     pub operation: Operation,
     pub clients: u32,
     pub failure: Option<Failure>,
+    pub attack: Option<Attack>,
+    /// Whether all servers are honest, although they have the settings for `attack`.
+    pub is_control: bool,
     /// Keeps this case apart from the same load against other systems. Otherwise, etcd and a
     /// gateway would idle beside the peer, which suffers more from that than Quorate does.
     peer: Option<Peer>,
@@ -289,8 +309,18 @@ impl Case {
     }
 
     fn load(self) -> String {
-        let failure = self.failure.map(|failure| format!("-{}", failure.name()));
-        format!("{}-{}{}", self.operation.name, self.clients, failure.unwrap_or_default())
+        let trouble = self.failure.map(Failure::name).or(self.attack.map(Attack::name));
+        let trouble = trouble.map(|name| format!("-{name}")).unwrap_or_default();
+        format!("{}-{}{trouble}", self.operation.name, self.clients)
+    }
+
+    pub fn control(self) -> Self {
+        Self { is_control: true, ..self }
+    }
+
+    /// The attack that really takes place.
+    pub fn active_attack(self) -> Option<Attack> {
+        self.attack.filter(|_| !self.is_control)
     }
 
     /// Whether the load changes keys, so that checkpoints and the history matter.
@@ -326,18 +356,20 @@ pub struct Row {
 }
 
 impl Row {
-    /// Quorate, and then its baseline.
+    /// Quorate, and then the systems that it is compared with.
     pub fn systems(self) -> Vec<System> {
-        std::iter::once(self.system).chain(self.section.baseline()).collect()
+        let peers = self.case.attack.into_iter().flat_map(Attack::peers).copied().map(System::Peer);
+        std::iter::once(self.system).chain(self.section.baseline()).chain(peers).collect()
     }
 
     pub fn label(self) -> String {
-        let Case { operation, clients, failure, .. } = self.case;
+        let Case { operation, clients, failure, attack, .. } = self.case;
+        let trouble = failure.map(Failure::label).or(attack.map(Attack::label));
         let plural = if clients == 1 { "" } else { "s" };
         let variant = match (self.section, self.system) {
             (Section::Scaling, system) => format!(", {} replicas", system.nodes()),
             (_, System::ColdGateway) => ", cold mirror".into(),
-            _ => failure.map(|failure| format!(", {}", failure.label())).unwrap_or_default(),
+            _ => trouble.map(|label| format!(", {label}")).unwrap_or_default(),
         };
         format!("{}, {clients} client{plural}{variant}", operation.label)
     }

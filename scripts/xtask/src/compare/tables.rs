@@ -1,14 +1,18 @@
 //! The results as Markdown.
 
+use super::attacks;
 use super::network::{REGION_ROUND_TRIPS, REGIONS};
 use super::peers::Peer;
 use super::results::Results;
 use super::rows::{LARGE_PUT, Row, Section, System, UPDATE};
+use crate::markdown;
 
 /// `rows` belong to the section, and are not empty.
 pub fn render(results: &Results, section: Section, rows: &[Row]) -> String {
-    if section == Section::Rotation {
-        return rotation(results, rows);
+    match section {
+        Section::Hostile => return attacks::render(results, rows),
+        Section::Rotation => return rotation(results, rows),
+        _ => {}
     }
     let mut paragraphs = Vec::new();
     if section == Section::Regions {
@@ -60,7 +64,7 @@ fn cells(results: &Results, row: Row) -> Vec<String> {
     cells
 }
 
-fn tunings(results: &Results, peer: Peer, rows: &[Row]) -> String {
+pub fn tunings(results: &Results, peer: Peer, rows: &[Row]) -> String {
     let lines = rows.iter().map(|row| {
         let tuning = results.text(row.case, System::Peer(peer), "tuning");
         format!("- {}: {}", row.label(), tuning.unwrap_or("none"))
@@ -138,10 +142,7 @@ fn placement() -> String {
 }
 
 pub fn table(header: Vec<String>, rows: impl Iterator<Item = Vec<String>>) -> String {
-    let mut alignments = vec!["---:".to_owned(); header.len()];
-    alignments[0] = "---".into();
-    let lines = [header, alignments].into_iter().chain(rows);
-    lines.map(|cells| format!("| {} |", cells.join(" | "))).collect::<Vec<_>>().join("\n")
+    markdown::table(header, 1, rows)
 }
 
 fn each_system(row: Row, cell: impl Fn(System) -> String) -> String {
@@ -152,7 +153,7 @@ pub fn or_dash(value: Option<f64>, format: impl Fn(f64) -> String) -> String {
     value.map_or("-".into(), format)
 }
 
-fn error_count(count: Option<f64>) -> String {
+pub fn error_count(count: Option<f64>) -> String {
     or_dash(count, |count| if count == 0.0 { "0".into() } else { format!("**{count}**") })
 }
 
@@ -161,9 +162,5 @@ pub fn number(value: f64) -> String {
     if value < 99.95 {
         return format!("{value:.1}");
     }
-    let mut digits = format!("{value:.0}");
-    for position in (1..digits.len().saturating_sub(2)).rev().step_by(3) {
-        digits.insert(position, ',');
-    }
-    digits
+    markdown::with_separators(format!("{value:.0}"))
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"time"
 
 	abci "github.com/cometbft/cometbft/abci/types"
 
@@ -20,6 +21,11 @@ func (a *application) CheckTx(_ context.Context, check *abci.RequestCheckTx) (*a
 		return &abci.ResponseCheckTx{Code: 1}, nil
 	}
 	return &abci.ResponseCheckTx{}, nil
+}
+
+func (a *application) PrepareProposal(ctx context.Context, proposal *abci.RequestPrepareProposal) (*abci.ResponsePrepareProposal, error) {
+	time.Sleep(*hold)
+	return a.BaseApplication.PrepareProposal(ctx, proposal)
 }
 
 // CometBFT has synced the block before this call, and replays all blocks after a restart. So the

@@ -38,6 +38,8 @@ var (
 	timeoutCommit  = flag.Duration("timeout-commit", 0, "its timeout_commit")
 	timeoutPropose = flag.Duration("timeout-propose", time.Second, "its timeout_propose")
 	gather         = flag.Duration("gather", 0, "how long to collect requests, in order to check their signatures together")
+
+	hold = flag.Duration("hold", 0, "makes this validator hostile: it waits this long before each of its proposals")
 )
 
 func main() {
