@@ -31,6 +31,7 @@ jobs:
           - stalls
           - fuzzers
           - mutants
+          - pbft-mutants
           - seeded-bugs
           - minimum-rust
           - macos
@@ -52,4 +53,4 @@ jobs:
       - run: sudo env "PATH=$PATH" "HOME=$HOME" bash -c 'git config --global --add safe.directory "$PWD" && .ci/run ${{ matrix.suite }}'
       # Survivors do not fail the job, so the report goes where people will see it.
       - run: (echo '```'; sudo cat target/mutants/report.txt; echo '```') >>"$GITHUB_STEP_SUMMARY"
-        if: matrix.suite == 'mutants'
+        if: endsWith(matrix.suite, 'mutants')

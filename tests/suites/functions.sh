@@ -69,3 +69,14 @@ use_optimized_binary() {
     cargo build --quiet --release --locked --package quorate
     export QUORATE=$PWD/target/release/quorate
 }
+
+# For the page of evidence. These print a name with the number of lines in $log that match, or with each match, which xtask
+# adds up. Without a match they fail, because the output must have changed.
+# shellcheck disable=SC2154
+count() { grep -cP "$2" "$log" | sed "s/^/$1 /"; }
+sum() { grep -oP "$2" "$log" | sed "s/^/$1 /"; }
+
+count_mutants() {
+    awk '/^total / { print "mutants " $2 "\ncaught " $3 + $4 "\nsurvivors " $5 + $6 }
+        /^src\/[^ ]*$/ { place = $0; getline; sub(/^ */, ""); print "- `" place "`: `` " $0 " ``" }' "$log"
+}

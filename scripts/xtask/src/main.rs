@@ -28,6 +28,8 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 #[command(bin_name = "cargo xtask")]
 enum Task {
     Test(suites::Options),
+    /// Write the book's page of evidence, from the long suites that have run here
+    Evidence,
     Check(check::Options),
     Book(book::Options),
     #[command(hide = true)]
@@ -57,6 +59,7 @@ fn run(task: &Task) -> Result {
     std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))?;
     match task {
         Task::Test(options) => suites::run(options),
+        Task::Evidence => suites::evidence::publish(),
         Task::Check(options) => check::run(options),
         Task::Book(options) => book::run(options),
         Task::BookPreprocessor(preprocessor) => preprocessor.run(),

@@ -1,5 +1,6 @@
 //! Chooses among the suites of tests, checks their tools, and runs them.
 
+pub mod evidence;
 mod runner;
 mod skips;
 mod table;

@@ -1,7 +1,7 @@
 //! Runs the scripts of the table, one after another or side by side.
 
-use super::skips;
 use super::table::{Build, Overlap, Suite, Table};
+use super::{evidence, skips};
 use crate::Result;
 use crate::process::{CommandExt, without_package_variables};
 use std::collections::BTreeSet;
@@ -71,7 +71,12 @@ impl<'a> Runner<'a> {
         suite.build.map_or(Ok(()), |build| self.build(build))?;
         let mut command = bash(&suite.run);
         command.args(options);
-        self.follow(&suite.name, command)
+        let began = Instant::now();
+        let result = self.follow(&suite.name, command);
+        if suite.long {
+            evidence::keep(&self.logs, suite, options, began.elapsed(), result.is_ok())?;
+        }
+        result
     }
 
     /// Runs whatever only computes beside the suites that mostly wait.

@@ -40,6 +40,23 @@ pub struct Suite {
     #[serde(default)]
     pub long: bool,
     pub run: String,
+    pub evidence: Option<Evidence>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Evidence {
+    #[serde(default)]
+    pub count: String,
+    pub ran: String,
+    #[serde(default = "no_failure")]
+    pub found: String,
+    #[serde(default)]
+    pub details: String,
+}
+
+fn no_failure() -> String {
+    "no failure".into()
 }
 
 /// The cheaper build comes first.

@@ -48,8 +48,53 @@ fn new_gauge_calls_only_for_quick_suites_without_root() {
     let chosen = Vec::from_iter(called_for(&table, "src/protocol/pbft/lib.rs"));
     assert_eq!(
         names(&chosen),
-        "repository lints regular slow seeds proof releases simulation search"
+        "repository lints regular slow seeds proof releases simulation search pbft-mutants"
     );
+}
+
+#[test]
+fn page_of_evidence_shows_the_raw_results() {
+    let table = real_table();
+    let runs = evidence::published().expect("the raw results");
+    let page = evidence::page(&table, &runs).expect("a page");
+    let published = fs::read_to_string(evidence::PAGE).expect("the page");
+    assert!(page == published, "run `cargo xtask evidence`");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn evidence_adds_runs_up_and_hides_neither_a_failure_nor_a_gap() {
+    enter_repository();
+    let logs = crate::process::scratch_directory("evidence").expect("a directory");
+    let suite = |name| {
+        format!(
+            r#"[[suite]]
+            name = "{name}"
+            about = "about it"
+            guards = []
+            minutes = 1
+            long = true
+            run = 'echo "$1 runs"; [[ ! -e "{}/fault" ]]'
+            evidence = {{ count = 'sum runs "^\d+"', ran = "{{runs}} runs" }}
+            "#,
+            logs.display()
+        )
+    };
+    let text = format!("[builds]\n[tools]\n{}{}", suite("soak"), suite("other"));
+    let table = Table::parse(&text).expect("a valid table");
+    let mut runner = Runner::new(&table, logs.clone()).expect("a directory");
+    let mut page_after = |runs: &str| {
+        let _ = runner.run(&table.suites[0], &[runs.into()]);
+        let kept = evidence::kept_runs(&table, &logs).expect("counted runs");
+        evidence::render(&table, &evidence::merge(Vec::new(), kept)).expect("a page")
+    };
+
+    assert!(page_after("700").contains("- The suite `other`: about it."));
+    fs::write(logs.join("fault"), "").expect("a writable disk");
+    assert!(page_after("500").contains("| `soak` | about it | **a failure** |"));
+    fs::remove_file(logs.join("fault")).expect("a file");
+    assert!(page_after("700").contains("**a failure**"), "another run hides the failure");
+    assert!(page_after("500").contains("| `soak` | 1,200 runs | no failure |"));
 }
 
 #[test]
