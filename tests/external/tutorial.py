@@ -238,7 +238,10 @@ def run_readme(resources):
         raise TutorialError("its commands would delete the cluster in this checkout; run `scripts/cluster.sh reset` first")
     steps = parse(read_with_free_ports("README.md", resources))
     directory = Path(resources.enter_context(tempfile.TemporaryDirectory()))
-    shell = Shell(directory, ROOT, {"QUORATE_PORT": reserve_cluster_ports(resources)})
+    # Readers paste the blocks into a terminal, where a command that asks a question would hang.
+    keyboard, terminal = os.openpty()
+    resources.callback(os.close, keyboard)
+    shell = Shell(directory, ROOT, {"QUORATE_PORT": reserve_cluster_ports(resources)}, terminal=terminal)
     # The replicas are not in the shell's process group.
     resources.callback(subprocess.run, [ROOT / "scripts/cluster.sh", "reset"], stdout=subprocess.DEVNULL)
     resources.callback(shell.kill)
