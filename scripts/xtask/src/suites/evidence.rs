@@ -34,6 +34,8 @@ pub struct Run {
     ended: u128,
     seconds: u64,
     has_passed: bool,
+    /// How many of its predecessors have failed. Many runs are random, so a later pass may be luck.
+    earlier_failures: u32,
     figures: BTreeMap<String, u64>,
     details: Vec<String>,
     skips: BTreeSet<String>,
@@ -54,6 +56,7 @@ pub fn keep(
         ended: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis(),
         seconds: took.as_secs(),
         has_passed,
+        earlier_failures: 0,
         figures: BTreeMap::new(),
         details: Vec::new(),
         skips: BTreeSet::new(),
@@ -119,13 +122,20 @@ fn evidence_of(suite: &Suite) -> Result<&table::Evidence> {
 }
 
 /// Keeps the latest run of this version for each suite and its options.
-pub fn merge(published: Vec<Run>, kept: Vec<Run>) -> Vec<Run> {
-    let mut runs = Vec::from_iter(published.into_iter().chain(kept));
-    runs.retain(|run| run.version == VERSION);
-    runs.sort_by_key(|run| run.ended);
-    let by_key = runs.into_iter().map(|run| ((run.suite.clone(), run.options.clone()), run));
-    let mut latest = BTreeMap::new();
-    latest.extend(by_key);
+pub fn merge(published: Vec<Run>, mut kept: Vec<Run>) -> Vec<Run> {
+    kept.sort_by_key(|run| run.ended);
+    let mut latest: BTreeMap<_, Run> = BTreeMap::new();
+    for mut run in published.into_iter().chain(kept).filter(|run| run.version == VERSION) {
+        let key = (run.suite.clone(), run.options.clone());
+        if let Some(known) = latest.get(&key) {
+            if run.ended < known.ended {
+                continue;
+            }
+            let follows_failure = run.ended > known.ended && !known.has_passed;
+            run.earlier_failures = known.earlier_failures + u32::from(follows_failure);
+        }
+        latest.insert(key, run);
+    }
     latest.into_values().collect()
 }
 
@@ -146,12 +156,21 @@ pub fn render(table: &Table, runs: &[Run]) -> Result<String> {
             continue;
         }
         let minutes = own.iter().map(|run| run.seconds).sum::<u64>().div_ceil(60).to_string();
+        let options = own.iter().filter(|run| !run.options.is_empty());
+        let options = options.map(|run| format!("<br>`{}`", run.options.join(" ")));
+        let command = name.clone() + &String::from_iter(options);
         if own.iter().any(|run| !run.has_passed) {
-            rows.push(vec![name, suite.about.clone(), "**a failure**".into(), minutes]);
+            rows.push(vec![command, suite.about.clone(), "**a failure**".into(), minutes]);
             continue;
         }
         let fill = |text| fill_in(text, &own).map_err(|error| format!("{}: {error}", suite.name));
-        rows.push(vec![name.clone(), fill(&evidence.ran)?, fill(&evidence.found)?, minutes]);
+        let mut found = fill(&evidence.found)?;
+        match own.iter().map(|run| run.earlier_failures).sum::<u32>() {
+            0 => {}
+            1 => found += ", after a failed run",
+            failures => found += &format!(", after {failures} failed runs"),
+        }
+        rows.push(vec![command, fill(&evidence.ran)?, found, minutes]);
 
         let details = Vec::from_iter(own.iter().flat_map(|run| &run.details));
         if !details.is_empty() {

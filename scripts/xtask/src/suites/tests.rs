@@ -83,18 +83,20 @@ fn evidence_adds_runs_up_and_hides_neither_a_failure_nor_a_gap() {
     let text = format!("[builds]\n[tools]\n{}{}", suite("soak"), suite("other"));
     let table = Table::parse(&text).expect("a valid table");
     let mut runner = Runner::new(&table, logs.clone()).expect("a directory");
+    let mut published = Vec::new();
     let mut page_after = |runs: &str| {
         let _ = runner.run(&table.suites[0], &[runs.into()]);
         let kept = evidence::kept_runs(&table, &logs).expect("counted runs");
-        evidence::render(&table, &evidence::merge(Vec::new(), kept)).expect("a page")
+        published = evidence::merge(std::mem::take(&mut published), kept);
+        evidence::render(&table, &published).expect("a page")
     };
 
     assert!(page_after("700").contains("- The suite `other`: about it."));
     fs::write(logs.join("fault"), "").expect("a writable disk");
-    assert!(page_after("500").contains("| `soak` | about it | **a failure** |"));
+    assert!(page_after("500").contains("| `soak`<br>`500`<br>`700` | about it | **a failure** |"));
     fs::remove_file(logs.join("fault")).expect("a file");
     assert!(page_after("700").contains("**a failure**"), "another run hides the failure");
-    assert!(page_after("500").contains("| `soak` | 1,200 runs | no failure |"));
+    assert!(page_after("500").contains("| 1,200 runs | no failure, after a failed run |"));
 }
 
 #[test]
