@@ -49,7 +49,7 @@ impl Attack {
         if self == Self::Flood { "flooder" } else { "holding-primary" }
     }
 
-    /// The peers have no defence against a flood, because that would be the job of their store.
+    /// We don't flood the peers, because sharing a server among its clients is the job of our store.
     pub fn peers(self) -> &'static [Peer] {
         if self == Self::Flood { &[] } else { &[Peer::SmartBft, Peer::CometBft] }
     }

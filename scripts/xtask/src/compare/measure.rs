@@ -220,6 +220,7 @@ impl Comparison {
             self.run(case, &mut deployment, self.duration_of(case, system), round == 0)?;
         if let Some(control) = control {
             sample["honest_throughput"] = control["throughput"].clone();
+            sample["honest_max_us"] = control["max_us"].clone();
         }
         if case.network == Network::Regions {
             quorate::require_first_primary(&deployment)?;
@@ -243,6 +244,9 @@ impl Comparison {
         let duration = self.duration_of(control, contender.system);
         let mut deployment = self.start(control, contender.system, contender.tuning.as_ref())?;
         let report = self.run(control, &mut deployment, duration, true)?;
+        if report["errors"] != 0 {
+            return Err("requests have failed without the attack".into());
+        }
         deployment.remove()?;
         Ok(report)
     }

@@ -130,7 +130,8 @@ impl Tuning {
 
     pub fn describe(&self) -> String {
         let threads = if self.is_single_threaded { ", one thread" } else { "" };
-        let hold = self.hold.map(|hold| format!(", beside holds of {hold} ms")).unwrap_or_default();
+        let hold =
+            self.hold.map(|hold| format!("; the attacker holds for {hold} ms")).unwrap_or_default();
         format!("`{}`{threads}{hold}", self.options)
     }
 
