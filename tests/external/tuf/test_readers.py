@@ -84,15 +84,11 @@ def posting(consortium, attack):
     return repeating(lambda: consortium.clients["cora"].put("cora/tuf", next(posts)))
 
 
-def beside(behaviour, attack):
-    return pytest.param(attack, marks=pytest.mark.quorate(byzantine={"cora": behaviour}), id=f"{behaviour}-{attack.__name__}")
-
-
-ATTACKS = [beside("silent", junk), beside("client-deceiver", forgeries), beside("equivocating", retractions)]
-
-
-@pytest.mark.parametrize("attack", ATTACKS)
-def test_readers_follow_releases_and_withdrawals(consortium, attack):
+@pytest.mark.quorate(byzantine={})
+@pytest.mark.parametrize(("behaviour", "attack"), [("silent", junk), ("client-deceiver", forgeries), ("equivocating", retractions)])
+def test_readers_follow_releases_and_withdrawals(consortium, behaviour, attack):
+    # An equivocating primary is replaced at its first lie, so it must not meet the set-up.
+    consortium.cluster.corrupt("cora", behaviour)
     reader = consortium.new_reader()
     consortium.start(*HONEST)
     with posting(consortium, attack):
