@@ -55,10 +55,10 @@ var otherFaults = []fault{
 }
 
 // Starts a cluster and its load.
-func startNemesis(t *testing.T, byzantine map[servers.Node]string) nemesis {
+func startNemesis(t *testing.T) nemesis {
 	// On loopback, replicas would hardly send tentative replies.
 	cluster := servers.StartCluster(t, servers.Options{
-		Gateways: gateways, Byzantine: byzantine, Settings: map[string]string{"tentative_threshold": "0s"},
+		Gateways: gateways, Settings: map[string]string{"tentative_threshold": "0s"},
 	})
 	return nemesis{t: t, cluster: cluster}.withNewLoad("")
 }

@@ -35,7 +35,7 @@ func TestHistoryUnderFaults(t *testing.T) {
 	if testing.Short() {
 		rounds = 1
 	}
-	n := startNemesis(t, nil)
+	n := startNemesis(t)
 	for range rounds {
 		n.injectAll(slices.Concat(replicaFaults, otherFaults))
 	}
@@ -47,14 +47,16 @@ func TestHistoryUnderFaults(t *testing.T) {
 // A replica that has signed lies cannot return with its log. So it stays byzantine, and no other replica fails.
 func TestHistoryWithByzantinePrimary(t *testing.T) {
 	t.Parallel()
-	const firstPrimary = 0
+	const hostile = 0
 	for index, behaviour := range behaviours {
 		if index > 0 && testing.Short() {
 			break
 		}
 		t.Run(behaviour, func(t *testing.T) {
-			n := startNemesis(t, map[servers.Node]string{firstPrimary: behaviour})
-			servers.Await(t, "the primary deviates", func() bool { return n.cluster.Deviations(firstPrimary) > 0 })
+			// Many attacks cost the primary its role at once, so they begin only when the load runs.
+			n := startNemesis(t)
+			n.cluster.Corrupt(hostile, behaviour)
+			servers.Await(t, "the replica deviates", func() bool { return n.cluster.Deviations(hostile) > 0 })
 			n.injectAll(otherFaults)
 			requireLinearizable(t, model, n.load.finish())
 		})
