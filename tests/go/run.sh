@@ -38,8 +38,9 @@ case ${1:-} in
         ;;
     *)
         provide_etcd
-        go_test "${packages[@]}" ./limits -skip $timing "$@"
-        # These run alone. Kubernetes' tests wait only 150 ms for an event.
+        go_test "${packages[@]}" -skip $timing "$@"
+        # These run alone. The largest operations must not cost a view, and Kubernetes' tests wait only 150 ms for an event.
+        go_test ./limits "$@"
         go_test ./kubernetes "$@"
         [[ $* == *-run* ]] || go_test ./installation -run $timing "$@"
         ;;
